@@ -22,7 +22,7 @@ pub struct Config {
     pub http_bind: String,
     /// What `/` is: `/VOLUME/BUCKET`, a bucket that is made where it is absent, or `/` for all volumes. Whatever it is, `/.reserved/volumes` has them all.
     pub root: String,
-    /// `data_bind` of further gateways, as clients reach them: they read there where this one does not answer.
+    /// `data_bind` of further gateways, as clients reach them: they read there, and go on writing, where this one does not answer.
     pub others: Vec<String>,
     /// The key-space manager's members.
     pub om_addresses: Vec<String>,
@@ -32,6 +32,8 @@ pub struct Config {
     pub connections_max: usize,
     /// Memory for bytes under way in both directions.
     pub memory_max: ByteSize,
+    /// Memory for what other gateways answered before it was durable, beside that. Where it is full their writes go on, but would not outlive them.
+    pub standby_memory_max: ByteSize,
     /// How long a connection may be silent in the middle of a message, or not take what is sent to it.
     pub stall_timeout: TimeSpan,
     /// How long an operation may take, not counting the transfer of bytes.
@@ -57,6 +59,7 @@ impl Default for Config {
             scm_addresses: vec!["127.0.0.1:9860".into()],
             connections_max: 4096,
             memory_max: ByteSize::mib(512),
+            standby_memory_max: ByteSize::mib(512),
             stall_timeout: TimeSpan::secs(60),
             request_timeout: TimeSpan::secs(30),
             client: Tuning::default(),

@@ -18,6 +18,7 @@ use ring::hmac;
 use tokio::sync::OnceCell;
 
 use crate::config::Config;
+use crate::data::Holdings;
 use crate::error::{Answer, Exception, Fault};
 use crate::inodes::Inodes;
 use crate::recent::Recent;
@@ -68,6 +69,8 @@ pub(crate) struct Gateway {
     pub config: Config,
     /// The bound on bytes under way.
     pub memory: Memory,
+    /// What it holds as the standby of others.
+    pub holdings: Holdings,
     /// With which block tokens are sealed, the same on every gateway of the cluster.
     pub key: hmac::Key,
     /// The cluster's name to clients of HDFS.
@@ -107,6 +110,7 @@ impl Gateway {
                 config.request_timeout.duration(),
                 metrics::counter!("ozone_fs_memory_waits_total"),
             ),
+            holdings: Holdings::new(config.standby_memory_max),
             config,
             key: hmac::Key::new(hmac::HMAC_SHA256, &key),
             pool: format!("BP-{cluster}"),

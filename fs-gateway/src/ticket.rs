@@ -15,7 +15,7 @@ pub(crate) const LIFE_MS: u64 = 10 * 3_600_000;
 /// Its kind, which no client knows, so that none tries to read it.
 const KIND: &str = "ozone-block";
 
-/// See the module. Tags 1–11 in use.
+/// See the module. Tags 1–12 in use.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Ticket {
     #[prost(string, tag = "1")]
@@ -43,12 +43,15 @@ pub(crate) struct Ticket {
     /// Of writes: the file's; 0 = it is for reading.
     #[prost(uint64, tag = "9")]
     pub lease: u64,
-    /// Of writes: bytes after which a block is full.
+    /// Of writes: bytes after which a block is full; 0 = the block is recovered, and its file is asked.
     #[prost(uint64, tag = "10")]
     pub block_size: u64,
     /// Of writes: how the file's bytes are kept, by number; 0 = as the bucket says.
     #[prost(uint32, tag = "11")]
     pub kept: u32,
+    /// Of writes: `host:port` of the second gateway of its pipeline; empty = there is none.
+    #[prost(string, tag = "12")]
+    pub standby: String,
 }
 
 impl Ticket {

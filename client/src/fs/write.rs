@@ -133,6 +133,26 @@ impl FileSystem {
         self.client.file_writer(ctx, bucket, request).await
     }
 
+    /// The writer that has a lease, and its file as it was synced last, wherever that is by now.
+    ///
+    /// # Errors
+    /// `LeaseEnded`; `Unavailable` where it is renamed just now.
+    pub async fn leased(
+        &self,
+        ctx: &CallContext,
+        bucket: &om::BucketAddress,
+        lease: u64,
+    ) -> Result<(String, FileStatus), Error> {
+        let lease_after = lease.saturating_sub(1);
+        let request = om::ListOpenFiles { bucket: Some(bucket.clone()), lease_after, limit: 1, ..Default::default() };
+        let open = self.client.list_open_files(ctx, request).await?.files.pop().filter(|open| open.lease == lease);
+        let ended = || Error::new(ErrorCode::LeaseEnded, format!("lease {lease} has ended: the file was closed or replaced"));
+        let om::OpenFileInfo { path, holder, .. } = open.ok_or_else(ended)?;
+        let status = self.look(ctx, &Place::In(bucket.clone(), path)).await?.filter(|status| status.lease == lease);
+        let moved = || Error::new(ErrorCode::Unavailable, format!("the file of lease {lease} is being renamed or closed"));
+        Ok((holder, status.ok_or_else(moved)?))
+    }
+
     /// Cuts a file behind its first `length` bytes, which are written anew: readers see the old file or the new one.
     ///
     /// # Errors

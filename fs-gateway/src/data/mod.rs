@@ -2,8 +2,10 @@
 //!
 //! A connection carries one operation after the other; a block that is read ends with what the client made of it, and one that is written with its last answer.
 
+mod due;
 mod packet;
 mod read;
+mod standby;
 mod write;
 
 use std::io;
@@ -19,14 +21,18 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::standby::Holdings;
 use crate::gateway::Gateway;
-use crate::hadoop::BlockOpResponse;
+use crate::hadoop::{BaseHeader, BlockOpResponse};
+use crate::ticket::Ticket;
 
 const VERSION: u16 = 28;
 /// Operations.
 const WRITE_BLOCK: u8 = 80;
 const READ_BLOCK: u8 = 81;
 const BLOCK_CHECKSUM: u8 = 85;
+/// Between gateways; none of HDFS.
+const STAND_BY: u8 = 120;
 /// Answers.
 const SUCCESS: u32 = 0;
 const ERROR: u32 = 1;
@@ -37,6 +43,8 @@ const ERROR_UNSUPPORTED: u32 = 7;
 const REQUEST_MAX: usize = 1 << 20;
 /// How long a connection may wait for its next operation: longer than clients keep one.
 const IDLE: Duration = Duration::from_secs(30);
+/// How long the writer of a block may say nothing; clients send heartbeats every 30 s.
+const SILENCE: Duration = Duration::from_secs(300);
 
 /// A connection.
 struct Wire {
@@ -57,10 +65,7 @@ enum Next {
 
 /// Serves one connection until the client or the gateway ends it.
 pub(crate) async fn serve(stream: TcpStream, gateway: Arc<Gateway>, shutdown: CancellationToken) -> io::Result<()> {
-    stream.set_nodelay(true)?;
-    let (read, write) = stream.into_split();
-    let stall = gateway.config.stall_timeout.duration();
-    let mut wire = Wire { read: BufReader::new(read), write, stall };
+    let mut wire = Wire::new(stream, gateway.config.stall_timeout.duration())?;
     loop {
         // A block that is under way is not cut off; whoever idles is.
         let mut head = [0; 3];
@@ -85,6 +90,7 @@ pub(crate) async fn serve(stream: TcpStream, gateway: Arc<Gateway>, shutdown: Ca
                 let request = wire.request().await?;
                 read::checksum(&mut wire, &gateway, request).await?
             }
+            STAND_BY => return shutdown.run_until_cancelled(stand_by(wire, &gateway)).await.unwrap_or(Ok(())),
             other => {
                 let text = format!("operation {other} is not served");
                 wire.refuse(&Error::new(ErrorCode::NotSupported, text)).await?;
@@ -97,7 +103,39 @@ pub(crate) async fn serve(stream: TcpStream, gateway: Arc<Gateway>, shutdown: Ca
     }
 }
 
+/// Holds bytes for another gateway, and for its client should that die.
+async fn stand_by(mut wire: Wire, gateway: &Gateway) -> io::Result<()> {
+    let ticket = gateway.ticket_to_write(&wire.request().await?).map_err(io::Error::other)?;
+    let holding = gateway.holdings.begin(&ticket);
+    let outcome = holding.fill(&mut wire).await;
+    drop(wire);
+    if outcome.is_err() {
+        tokio::time::sleep(standby::KEPT_FOR).await;
+    }
+    outcome
+}
+
+impl Gateway {
+    /// What the token of a block says.
+    fn ticket(&self, header: &BaseHeader) -> Result<Ticket, Error> {
+        Ticket::open(header.token.as_ref(), &self.key, self.env.clock.now_ms())
+    }
+
+    fn ticket_to_write(&self, header: &BaseHeader) -> Result<Ticket, Error> {
+        match self.ticket(header)? {
+            Ticket { lease: 0, .. } => Err(Error::new(ErrorCode::InvalidToken, "the block's token is for reading")),
+            ticket => Ok(ticket),
+        }
+    }
+}
+
 impl Wire {
+    fn new(stream: TcpStream, stall: Duration) -> io::Result<Self> {
+        stream.set_nodelay(true)?;
+        let (read, write) = stream.into_split();
+        Ok(Self { read: BufReader::new(read), write, stall })
+    }
+
     /// What an operation is asked with, or ends with.
     async fn request<M: Message + Default>(&mut self) -> io::Result<M> {
         match timeout(self.stall, read_message(&mut self.read)).await {
@@ -162,8 +200,7 @@ mod tests {
     async fn who_stops_in_the_middle_of_a_request_is_let_go() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let (read, write) = listener.accept().await.unwrap().0.into_split();
-        let mut wire = Wire { read: BufReader::new(read), write, stall: Duration::from_millis(50) };
+        let mut wire = Wire::new(listener.accept().await.unwrap().0, Duration::from_millis(50)).unwrap();
         client.write_all(&[100, 1, 2, 3]).await.unwrap();
         let error = wire.request::<OpReadBlock>().await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);

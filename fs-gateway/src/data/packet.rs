@@ -6,7 +6,8 @@
 
 use std::io;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use ozone_client::memory::{Memory, Reservation};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use ozone_common::checksum::crc32c;
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -15,6 +16,8 @@ use crate::hadoop::{Checksum, PacketHeader};
 
 /// LIMIT: bytes of a packet, as HDFS bounds them.
 const PACKET_MAX: usize = 16 << 20;
+/// A larger one counts for the gateway's memory.
+const USUAL_MAX: usize = 128 << 10;
 const HEADER_MAX: usize = 64;
 /// Bytes of a checksum.
 const CRC: usize = 4;
@@ -22,12 +25,15 @@ const CRC: usize = 4;
 pub(super) const NO_CHECKSUM: u32 = 0;
 pub(super) const CRC32: u32 = 1;
 pub(super) const CRC32C: u32 = 2;
+/// Of those that are sent. Each checksum is a little work for the client, which takes what it is told.
+pub(super) const CHECKSUM: Checksum = Checksum { r#type: CRC32C, bytes_per_checksum: 4 << 10 };
 
 /// One that came.
 pub(super) struct Packet {
     pub header: PacketHeader,
     pub checksums: Bytes,
     pub data: Bytes,
+    _room: Option<Reservation>,
 }
 
 fn malformed(text: impl Into<String>) -> io::Error {
@@ -35,7 +41,7 @@ fn malformed(text: impl Into<String>) -> io::Error {
 }
 
 /// Reads the next one.
-pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Packet> {
+pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin), memory: &Memory) -> io::Result<Packet> {
     let payload = stream.read_u32().await? as usize;
     let header = usize::from(stream.read_u16().await?);
     if !(4..=PACKET_MAX).contains(&payload) || header > HEADER_MAX {
@@ -45,8 +51,12 @@ pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Pa
     let length = usize::try_from(header.data_len).ok().filter(|length| *length <= payload - 4);
     let length =
         length.ok_or_else(|| malformed(format!("{} bytes of data in a packet of {payload}", header.data_len)))?;
+    let _room = match payload {
+        ..=USUAL_MAX => None,
+        _ => Some(memory.reserve(payload as u64).await.map_err(io::Error::other)?),
+    };
     let checksums = take(stream, payload - 4 - length).await?;
-    Ok(Packet { header, checksums, data: take(stream, length).await? })
+    Ok(Packet { header, checksums, data: take(stream, length).await?, _room })
 }
 
 async fn take(stream: &mut (impl AsyncRead + Unpin), length: usize) -> io::Result<Bytes> {
@@ -61,6 +71,11 @@ async fn take(stream: &mut (impl AsyncRead + Unpin), length: usize) -> io::Resul
 }
 
 impl Packet {
+    /// Where in the block its data begins; beyond any where it says nonsense.
+    pub fn offset(&self) -> u64 {
+        u64::try_from(self.header.offset_in_block).unwrap_or(u64::MAX)
+    }
+
     /// Compares the data with its checksums.
     pub fn verify(&self, by: &Checksum) -> io::Result<()> {
         let of = match by.r#type {
@@ -83,8 +98,14 @@ impl Packet {
     }
 }
 
+/// One to be sent, with [`CHECKSUM`].
+pub(super) fn of(header: PacketHeader, data: Bytes) -> impl Buf {
+    let header = PacketHeader { data_len: data.len() as i32, ..header };
+    head(&header, &data, CHECKSUM.bytes_per_checksum as usize).chain(data)
+}
+
 /// All of a packet but its data.
-pub(super) fn head(header: &PacketHeader, data: &[u8], bytes_per_checksum: usize) -> Bytes {
+fn head(header: &PacketHeader, data: &[u8], bytes_per_checksum: usize) -> Bytes {
     let checksums = data.chunks(bytes_per_checksum);
     let (own, sums) = (header.encoded_len(), checksums.len() * CRC);
     let mut head = BytesMut::with_capacity(4 + 2 + own + sums);
@@ -97,7 +118,29 @@ pub(super) fn head(header: &PacketHeader, data: &[u8], bytes_per_checksum: usize
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use ozone_common::config::ByteSize;
+
     use super::*;
+
+    fn memory() -> Memory {
+        Memory::new(ByteSize::mib(1), Duration::from_millis(1), metrics::Counter::noop())
+    }
+
+    async fn read(stream: &mut &[u8]) -> io::Result<Packet> {
+        super::read(stream, &memory()).await
+    }
+
+    #[tokio::test]
+    async fn large_packets_count_for_the_memory() {
+        let (memory, mut large) = (memory(), of(header(0), vec![0; 600 << 10].into()));
+        let large = large.copy_to_bytes(large.remaining());
+        let first = super::read(&mut &large[..], &memory).await.unwrap();
+        assert!(super::read(&mut &large[..], &memory).await.is_err());
+        drop(first);
+        assert!(super::read(&mut &large[..], &memory).await.is_ok());
+    }
 
     fn header(length: usize) -> PacketHeader {
         PacketHeader {

@@ -10,20 +10,17 @@ use ozone_client::memory::Reservation;
 use ozone_client::proto::om::v1::{KeyFound, LookupKey};
 use ozone_common::Error;
 
-use super::packet::{self, CRC32C};
+use super::packet::{self, CHECKSUM, CRC32C};
 use super::{Next, SUCCESS, Wire};
 use crate::checksum::{BYTES_PER_CRC, BlockChecksum};
 use crate::gateway::{Gateway, STREAM};
 use crate::hadoop::{
-    BaseHeader, BlockChecksumOptions, BlockOpResponse, Checksum, ClientReadStatus, OpBlockChecksum,
+    BaseHeader, BlockChecksumOptions, BlockOpResponse, ClientReadStatus, OpBlockChecksum,
     OpBlockChecksumResponse, OpReadBlock, PacketHeader, ReadOpChecksumInfo,
 };
-use crate::ticket::Ticket;
 
 /// Bytes of data in a packet at most. Clients hold one at a time.
 const PACKET: usize = 256 << 10;
-/// Bytes of a checksum on the way to a client: each is a little work there, and the client takes what it is told.
-const BYTES_PER_CHECKSUM: usize = 4 << 10;
 /// `block_checksum_type`: one CRC of all bytes.
 const COMPOSITE_CRC: u32 = 2;
 
@@ -33,7 +30,7 @@ async fn open(
     header: &BaseHeader,
     range: Option<Range<u64>>,
 ) -> Result<(KeyReader, Reservation), Error> {
-    let ticket = Ticket::open(header.token.as_ref(), &gateway.key, gateway.env.clock.now_ms())?;
+    let ticket = gateway.ticket(header)?;
     let range = range.unwrap_or(0..ticket.length);
     if ticket.lease != 0 || range.start > range.end || range.end > ticket.length {
         return Err(Error::invalid(format!("bytes {range:?} of a block of {}", ticket.length)));
@@ -80,11 +77,17 @@ pub(super) async fn read_block(wire: &mut Wire, gateway: &Gateway, request: OpRe
             return Ok(Next::Ends);
         }
     };
-    let checksum = Checksum { r#type: CRC32C, bytes_per_checksum: BYTES_PER_CHECKSUM as u32 };
-    let info = ReadOpChecksumInfo { checksum, chunk_offset: offset };
+    let info = ReadOpChecksumInfo { checksum: CHECKSUM, chunk_offset: offset };
     let answer = BlockOpResponse { status: SUCCESS, read_op_checksum_info: Some(info), ..BlockOpResponse::default() };
     let (mut at, mut seqno) = (offset, 0);
-    // With the first packet: a client waits for both.
+    let header = |at: u64, seqno, last_packet_in_block| PacketHeader {
+        offset_in_block: at as i64,
+        seqno,
+        last_packet_in_block,
+        ..PacketHeader::default()
+    };
+    let end = |at, seqno| packet::of(header(at, seqno, true), Bytes::new());
+    // The answer goes with the first packet and the end with the last: a small read wakes its client once.
     let mut before = Bytes::from(prost::Message::encode_length_delimited_to_vec(&answer));
     loop {
         let mut piece = match reader.next().await {
@@ -98,21 +101,18 @@ pub(super) async fn read_block(wire: &mut Wire, gateway: &Gateway, request: OpRe
         };
         while !piece.is_empty() {
             let data = piece.split_to(piece.len().min(PACKET));
-            let header = PacketHeader {
-                offset_in_block: at as i64,
-                seqno,
-                last_packet_in_block: false,
-                data_len: data.len() as i32,
-                sync_block: None,
-            };
+            let packet = packet::of(header(at, seqno, false), data.clone());
             (at, seqno) = (at + data.len() as u64, seqno + 1);
-            let head = packet::head(&header, &data, BYTES_PER_CHECKSUM);
-            wire.send(std::mem::take(&mut before).chain(head).chain(data)).await?;
+            let unsent = std::mem::take(&mut before).chain(packet);
+            match at == offset + len {
+                true => wire.send(unsent.chain(end(at, seqno))).await?,
+                false => wire.send(unsent).await?,
+            }
         }
     }
-    let end =
-        PacketHeader { offset_in_block: at as i64, seqno, last_packet_in_block: true, data_len: 0, sync_block: None };
-    wire.send(before.chain(packet::head(&end, &[], BYTES_PER_CHECKSUM))).await?;
+    if len == 0 {
+        wire.send(before.chain(end(at, seqno))).await?;
+    }
     // One that has read enough closes the connection instead.
     match wire.request::<ClientReadStatus>().await {
         Ok(_) => Ok(Next::Goes),

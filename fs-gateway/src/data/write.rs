@@ -1,54 +1,48 @@
-//! Blocks written.
-//!
-//! A client counts on what was answered only where it waits for that: at the end of a block, or after a flush. It never says that it flushes. So the answer to the
-//! latest packet is held back until the next one comes; where none does, the client may be waiting, and all that came is made durable, and everybody's, first.
-//! One thread may also wait while another writes on: that shows in a packet that is not full with more behind it, and from then on nothing is answered before it is durable.
+//! Blocks written: packets go into a file, and are answered as `due.rs` says. A client whose gateway died goes on at its standby (`standby.rs`).
 
 use std::io;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::FutureExt;
 use ozone_client::FileWriter;
 use ozone_client::memory::{Memory, Reservation};
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
+use prost::Message;
 use tokio::io::AsyncBufReadExt;
 use tokio::time::timeout;
 
-use super::packet::{self, Packet};
-use super::{ERROR, Next, SUCCESS, Wire};
-use crate::gateway::{Gateway, STREAM, kept_as};
+use super::due::Due;
+use super::standby::{HELD_MAX, Standby};
+use super::{ERROR, Next, SILENCE, SUCCESS, Wire, packet};
+use crate::gateway::{Gateway, OpenFile, STREAM, kept_as};
 use crate::hadoop::{BlockOpResponse, OpWriteBlock, PipelineAck};
 use crate::ticket::Ticket;
 
-/// `stage`: a new block.
+/// `stage`: a new block; one whose pipeline broke in the middle; one that lacked only the answer to its end.
 const NEW_BLOCK: u32 = 6;
+const STREAMING_RECOVERY: u32 = 3;
+const CLOSE_RECOVERY: u32 = 5;
 /// The number of packets that only say that the client lives.
 const HEARTBEAT: i64 = -1;
-/// How long a packet that is not full, so the last before a flush or an end, waits for the end,
-const FLUSH: Duration = Duration::from_millis(2);
-/// and a full one for the next: a flush may end with it, but the writer may be slow as well.
-const SLOW: Duration = Duration::from_millis(200);
-/// Bytes of data in a full packet, at least. Those of a client with the usual settings have 64,512.
-const FULL: usize = 60 << 10;
 /// Bytes of a block that need no room of their own.
 const LITTLE: u64 = 256 << 10;
-/// Answers held back at most; clients send up to 80 packets without any.
-const DUE_MAX: usize = 32;
 /// How long a stream waits for room in the memory; it can do without.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// How long a client may say nothing; it sends heartbeats every 30 s.
-const SILENCE: Duration = Duration::from_secs(300);
 
 /// A block under way.
 struct Block {
-    ticket: Ticket,
     writer: FileWriter,
+    /// Bytes after which it is full.
+    size: u64,
     /// Bytes so far,
     received: u64,
     /// and those since the last sync.
     unsynced: u64,
     /// Room for a stream, once it is clear that there is one, until the next sync: a log that is synced record by record needs little.
     memory: Option<Reservation>,
+    standby: Option<Standby>,
 }
 
 /// Room for a stream, where others give some back soon.
@@ -56,22 +50,53 @@ async fn room(memory: &Memory) -> Option<Reservation> {
     timeout(PATIENCE, memory.reserve(STREAM)).await.ok()?.ok()
 }
 
-async fn open(gateway: &Gateway, request: &OpWriteBlock) -> Result<Block, Error> {
-    let ticket = Ticket::open(request.header.base_header.token.as_ref(), &gateway.key, gateway.env.clock.now_ms())?;
-    if ticket.lease == 0 || request.stage != NEW_BLOCK {
-        let text = format!("a block in stage {}: only new ones (6) can be written", request.stage);
-        return Err(Error::new(ErrorCode::NotSupported, text));
+/// The block that packets will come for; `None` where none will.
+async fn open(gateway: &Gateway, request: &OpWriteBlock) -> Result<Option<Block>, Error> {
+    let header = &request.header.base_header;
+    let ticket = gateway.ticket_to_write(header)?;
+    match request.stage {
+        NEW_BLOCK if ticket.block_size != 0 => {
+            let kept = Replication::from_number(ticket.kept).ok().filter(|_| ticket.kept != 0);
+            let file = OpenFile { length: ticket.start, block_size: ticket.block_size, kept };
+            let block = Block::at_end_of(file, gateway, &ticket).await?;
+            let standby = (!ticket.standby.is_empty()).then(|| Standby::new(ticket.standby, header.clone()));
+            Ok(Some(Block { standby, ..block }))
+        }
+        NEW_BLOCK | STREAMING_RECOVERY => recover(gateway, &ticket, request.min_bytes_rcvd).await.map(Some),
+        CLOSE_RECOVERY => match recover(gateway, &ticket, request.min_bytes_rcvd).await {
+            // The block's end closed the file; `complete` sees to it that all is there.
+            Err(error) if error.code == ErrorCode::LeaseEnded => Ok(None),
+            recovered => recovered.map(|_| None),
+        },
+        stage => {
+            let text = format!("a block in stage {stage}: new ones (6) and those that are recovered (3, 5) can be written");
+            Err(Error::new(ErrorCode::NotSupported, text))
+        }
     }
-    let ctx = gateway.context(&ticket.user);
-    let kept = Replication::from_number(ticket.kept).ok().filter(|_| ticket.kept != 0);
-    let bucket = kept_as(gateway.fs.bucket(&ctx, &ticket.address()).await?, kept);
-    let writer = gateway.fs.client().resume_file(&ctx, bucket, ticket.lease, ticket.start);
-    Ok(Block { ticket, writer, received: 0, unsynced: 0, memory: None })
+}
+
+/// Goes on with a block of which another gateway answered so many bytes.
+async fn recover(gateway: &Gateway, ticket: &Ticket, answered: u64) -> Result<Block, Error> {
+    // ORDER: before the file's length is asked for: what is let go meanwhile is in the file then.
+    let held = gateway.holdings.take(ticket);
+    let (_, file) = gateway.fs.leased(&gateway.context(&ticket.user), &ticket.address(), ticket.lease).await?;
+    let mut block = Block::at_end_of((&file).into(), gateway, ticket).await?;
+    for ((offset, bytes), _room) in held {
+        block.take(gateway, offset, bytes).await?;
+    }
+    // The OM takes bytes only at the file's end: should the other gateway still live, it cannot add these again.
+    block.sync().await?;
+    if block.received < answered {
+        let text = format!("{answered} bytes of the block were answered, and {} outlived their gateway", block.received);
+        return Err(Error::new(ErrorCode::OutOfOrder, text));
+    }
+    metrics::counter!("ozone_fs_pipeline_recoveries_total").increment(1);
+    Ok(block)
 }
 
 /// Takes a block.
 pub(super) async fn write_block(wire: &mut Wire, gateway: &Gateway, request: OpWriteBlock) -> io::Result<Next> {
-    let mut block = match open(gateway, &request).await {
+    let block = match open(gateway, &request).await {
         Ok(block) => block,
         Err(error) => {
             wire.refuse(&error).await?;
@@ -80,21 +105,24 @@ pub(super) async fn write_block(wire: &mut Wire, gateway: &Gateway, request: OpW
     };
     let answer = BlockOpResponse { status: SUCCESS, first_bad_link: Some(String::new()), ..BlockOpResponse::default() };
     wire.respond(&answer).await?;
-    let mut due = Due::default();
-    match take_packets(wire, gateway, &request, &mut block, &mut due).await {
-        Ok(goes_on) => {
-            let ended = block.end(gateway, goes_on).await;
-            wire.acknowledge(due.take(), ended).await?;
-            Ok(Next::Ends)
-        }
+    let Some(mut block) = block else { return Ok(Next::Ends) };
+    let mut due = Due::of(&request.header.client_name);
+    let outcome = match take_packets(wire, gateway, &request, &mut block, &mut due).await {
+        Ok(goes_on) => block.end(gateway, goes_on).await.map_err(io::Error::other),
         Err(error) => {
             // Some of what came may have been answered, and whoever recovers the file counts on that.
+            // ORDER: before the client hears of the failure, and goes on elsewhere.
             if let Err(error) = block.sync().await {
-                tracing::warn!(%error, "what a writer left behind is lost");
+                tracing::warn!(%error, "what a writer left behind is not in its file");
             }
             Err(error)
         }
+    };
+    if let Err(error) = &outcome {
+        tracing::warn!(%error, "a block of a client of HDFS was not written to its end");
     }
+    wire.acknowledge(due.take(), if outcome.is_ok() { SUCCESS } else { ERROR }).await?;
+    Ok(Next::Ends)
 }
 
 /// Takes packets up to the last of the block, whose answer is due then. Says whether the file goes on after it.
@@ -106,141 +134,119 @@ async fn take_packets(
     due: &mut Due,
 ) -> io::Result<bool> {
     loop {
-        if let Some(patience) = due.patience()
-            && timeout(patience, wire.read.fill_buf()).await.is_err()
-        {
-            let synced = block.sync().await;
-            wire.acknowledge(due.take(), synced).await?;
+        let packet = timeout(SILENCE, packet::read(&mut wire.read, &gateway.memory)).await??;
+        let header = packet.header;
+        if header.seqno == HEARTBEAT {
+            wire.acknowledge([HEARTBEAT], SUCCESS).await?;
+        } else {
+            let settled = due.settled();
+            if !settled.is_empty() {
+                block.hand_to_standby().await;
+                wire.acknowledge(settled, SUCCESS).await?;
+            }
+            due.add(header.seqno, packet.data.len(), request.requested_checksum.bytes_per_checksum as usize);
+            packet.verify(&request.requested_checksum)?;
+            block.take(gateway, packet.offset(), packet.data).await.map_err(io::Error::other)?;
+            if header.last_packet_in_block {
+                return Ok(header.sync_block());
+            }
         }
-        let packet = match timeout(SILENCE, packet::read(&mut wire.read)).await {
-            Ok(packet) => packet?,
-            Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the writer of a block is silent")),
-        };
-        let (seqno, is_last) = (packet.header.seqno, packet.header.last_packet_in_block);
-        if seqno == HEARTBEAT {
-            wire.acknowledge([seqno], Ok(())).await?;
-            continue;
+        let Some(patience) = due.patience() else { continue };
+        let is_full = block.received >= block.size;
+        if header.sync_block() || is_full || due.are_many() || wire.is_silent_for(patience).await {
+            block.sync().await.map_err(io::Error::other)?;
+            wire.acknowledge(due.take(), SUCCESS).await?;
         }
-        let must_sync = packet.header.sync_block();
-        wire.acknowledge(due.settled(is_last), Ok(())).await?;
-        due.add(seqno, packet.data.len(), request.requested_checksum.bytes_per_checksum as usize);
-        if let Err(error) = packet.verify(&request.requested_checksum) {
-            let error = Error::new(ErrorCode::ChecksumMismatch, error.to_string());
-            wire.acknowledge(due.take(), Err(error)).await?;
-        }
-        let taken = block.take(gateway, packet).await;
-        if taken.is_err() {
-            wire.acknowledge(due.take(), taken).await?;
-        } else if is_last {
-            return Ok(must_sync);
-        } else if must_sync || due.are_many() {
-            let synced = block.sync().await;
-            wire.acknowledge(due.take(), synced).await?;
-        }
-    }
-}
-
-/// Packets whose answers are held back.
-#[derive(Default)]
-struct Due {
-    seqnos: Vec<i64>,
-    /// Bytes of the block's first full packet: all have as many.
-    full: Option<usize>,
-    /// The latest is not full.
-    is_short: bool,
-    /// Somebody flushes while others write, and will do so again.
-    is_flushed: bool,
-}
-
-impl Due {
-    /// How long the next packet is waited for before all is made durable; `None` where nothing is held back.
-    fn patience(&self) -> Option<Duration> {
-        let patience = if self.is_short { FLUSH } else { SLOW };
-        (!self.seqnos.is_empty()).then_some(patience)
-    }
-
-    /// Another packet came: those that nobody can be waiting for.
-    fn settled(&mut self, is_last: bool) -> Vec<i64> {
-        self.is_flushed |= self.is_short && !is_last;
-        if self.is_flushed { Vec::new() } else { std::mem::take(&mut self.seqnos) }
-    }
-
-    /// A packet of so many bytes, of which each `stretch` has a checksum. A flush that ends where a full packet does cannot be told from none.
-    fn add(&mut self, seqno: i64, length: usize, stretch: usize) {
-        self.seqnos.push(seqno);
-        let may_be = length >= FULL && length.is_multiple_of(stretch.max(1));
-        self.is_short = !may_be || length != *self.full.get_or_insert(length);
-    }
-
-    /// Whether the client may soon wait for answers before it sends more.
-    fn are_many(&self) -> bool {
-        self.seqnos.len() >= DUE_MAX
-    }
-
-    /// All of them, once it is known what became of their bytes.
-    fn take(&mut self) -> Vec<i64> {
-        self.is_short = false;
-        std::mem::take(&mut self.seqnos)
     }
 }
 
 impl Block {
-    /// Takes the bytes of a packet. After a flush a client sends the last stretch of up to a checksum's bytes again, with what it added to it.
-    async fn take(&mut self, gateway: &Gateway, packet: Packet) -> Result<(), Error> {
-        let offset = u64::try_from(packet.header.offset_in_block).unwrap_or(u64::MAX);
-        let Some(known) = self.received.checked_sub(offset) else {
-            return Err(Error::new(
-                ErrorCode::OutOfOrder,
-                format!("bytes from {offset} on of a block with {}", self.received),
-            ));
+    /// The block of a ticket, with what its file has of it.
+    async fn at_end_of(file: OpenFile, gateway: &Gateway, ticket: &Ticket) -> Result<Self, Error> {
+        let received = file.length.checked_sub(ticket.start).ok_or_else(|| {
+            Error::invalid(format!("a block from byte {} on of a file of {}", ticket.start, file.length))
+        })?;
+        let ctx = gateway.context(&ticket.user);
+        let bucket = kept_as(gateway.fs.bucket(&ctx, &ticket.address()).await?, file.kept);
+        let writer = gateway.fs.client().resume_file(&ctx, bucket, ticket.lease, file.length);
+        Ok(Self { writer, size: file.block_size, received, unsynced: 0, memory: None, standby: None })
+    }
+
+    /// Takes bytes from `offset` on, but for those that it has: after a flush a client sends the last stretch of up to a checksum's bytes again, and after a recovery all that was not answered.
+    async fn take(&mut self, gateway: &Gateway, offset: u64, bytes: Bytes) -> Result<(), Error> {
+        let known = self.received.checked_sub(offset).ok_or_else(|| {
+            Error::new(ErrorCode::OutOfOrder, format!("bytes from {offset} on of a block with {}", self.received))
+        })?;
+        let new = bytes.slice(bytes.len().min(usize::try_from(known).unwrap_or(usize::MAX))..);
+        if new.is_empty() {
+            return Ok(());
+        }
+        if let Some(standby) = &mut self.standby {
+            standby.add(self.received, new.clone());
+        }
+        self.received += new.len() as u64;
+        self.unsynced += new.len() as u64;
+        self.writer.write(new).await?;
+        if self.memory.is_none() && self.unsynced > LITTLE {
+            self.memory = room(&gateway.memory).await;
+        }
+        let most = match (&self.memory, &self.standby) {
+            (None, _) => LITTLE,
+            (Some(_), Some(_)) => HELD_MAX,
+            (Some(_), None) => u64::MAX,
         };
-        let new = packet.data.slice(packet.data.len().min(usize::try_from(known).unwrap_or(usize::MAX))..);
-        if !new.is_empty() {
-            self.received += new.len() as u64;
-            self.unsynced += new.len() as u64;
-            self.writer.write(new).await?;
-            if self.memory.is_none() && self.unsynced > LITTLE {
-                match room(&gateway.memory).await {
-                    Some(room) => self.memory = Some(room),
-                    None => self.sync().await?,
-                }
-            }
+        if self.unsynced > most { self.sync().await } else { Ok(()) }
+    }
+
+    /// Before bytes are answered that are not durable. Where the standby fails the block goes on without, as a pipeline of HDFS does.
+    async fn hand_to_standby(&mut self) {
+        if let Some(standby) = &mut self.standby
+            && let Err(error) = standby.hold().await
+        {
+            tracing::warn!(%error, "a block goes on without its standby");
+            metrics::counter!("ozone_fs_standbys_lost_total").increment(1);
+            self.standby = None;
+        }
+    }
+
+    async fn sync(&mut self) -> Result<(), Error> {
+        self.writer.sync().await?;
+        (self.unsynced, self.memory) = (0, None);
+        if let Some(standby) = &mut self.standby {
+            standby.release().await;
         }
         Ok(())
     }
 
-    async fn sync(&mut self) -> Result<(), Error> {
-        (self.unsynced, self.memory) = (0, None);
-        self.writer.sync().await
-    }
-
     /// After the last byte. A block that is not full is the file's last, unless the client says that it goes on: then the file is closed with it, in one step.
-    async fn end(self, gateway: &Gateway, goes_on: bool) -> Result<(), Error> {
-        let Self { ticket, mut writer, received, memory: _memory, .. } = self;
-        if goes_on || received >= ticket.block_size {
-            return writer.sync().await;
+    async fn end(mut self, gateway: &Gateway, goes_on: bool) -> Result<(), Error> {
+        if goes_on || self.received >= self.size {
+            return self.sync().await;
         }
-        writer.close().await?;
-        gateway.closed.put(ticket.lease, ());
+        let lease = self.writer.lease();
+        self.writer.close().await?;
+        gateway.closed.put(lease, ());
+        if let Some(standby) = &mut self.standby {
+            standby.release().await;
+        }
         Ok(())
     }
 }
 
 impl Wire {
-    /// Answers packets. After a failure the connection ends: the client does not go on with the block.
-    async fn acknowledge(
-        &mut self,
-        seqnos: impl IntoIterator<Item = i64>,
-        outcome: Result<(), Error>,
-    ) -> io::Result<()> {
-        for seqno in seqnos {
-            let reply = vec![if outcome.is_ok() { SUCCESS } else { ERROR }];
-            self.respond(&PipelineAck { seqno, reply }).await?;
+    /// Answers packets, all alike.
+    async fn acknowledge(&mut self, seqnos: impl IntoIterator<Item = i64>, status: u32) -> io::Result<()> {
+        let answer = |seqno| PipelineAck { seqno, reply: vec![status] }.encode_length_delimited_to_vec();
+        let answers: Vec<u8> = seqnos.into_iter().flat_map(answer).collect();
+        self.send(answers.as_slice()).await
+    }
+
+    /// Whether nothing comes for so long. A timer of no time would still take until the next millisecond.
+    async fn is_silent_for(&mut self, time: Duration) -> bool {
+        match time {
+            Duration::ZERO => self.read.fill_buf().now_or_never().is_none(),
+            _ => timeout(time, self.read.fill_buf()).await.is_err(),
         }
-        outcome.map_err(|error| {
-            tracing::warn!(%error, "a block of a client of HDFS cannot be written");
-            io::Error::other(error)
-        })
     }
 }
 
@@ -258,45 +264,6 @@ mod tests {
             assert!(room(&memory).await.is_none());
             drop(all);
             assert!(room(&memory).await.is_some());
-        }
-    }
-
-    #[test]
-    fn who_flushes_while_others_write_is_answered_once_that_is_durable() {
-        let mut due = Due::default();
-        for seqno in 0..3 {
-            assert_eq!(
-                due.settled(false),
-                (0..3).filter(|earlier| earlier + 1 == seqno).collect::<Vec<_>>(),
-                "a plain stream"
-            );
-            due.add(seqno, 64_512, 512);
-        }
-        assert_eq!(due.settled(false), [2]);
-        due.add(3, 100, 512);
-        assert_eq!(due.patience(), Some(FLUSH));
-        for seqno in 4..40 {
-            assert!(due.settled(false).is_empty(), "3 may be somebody's flush");
-            due.add(seqno, 64_512, 512);
-            assert_eq!(due.are_many(), seqno >= 34);
-        }
-        assert_eq!(due.take(), (3..40).collect::<Vec<_>>());
-        due.add(40, 64_512, 512);
-        assert!(due.settled(false).is_empty(), "it may flush again, and with a full packet");
-        let mut due = Due::default();
-        due.add(41, 100, 512);
-        assert_eq!(due.settled(true), [41], "the end of a block");
-    }
-
-    #[test]
-    fn large_packets_may_be_flushes_too() {
-        for lengths in [[64_512, 62_000], [64_512, 61_440], [70_001, 66_003], [70_001, 70_001]] {
-            let mut due = Due::default();
-            for (seqno, length) in lengths.into_iter().enumerate() {
-                due.settled(false);
-                due.add(seqno as i64, length, 512);
-            }
-            assert!(due.settled(false).is_empty(), "{lengths:?}");
         }
     }
 }

@@ -10,6 +10,8 @@ use crate::ticket::{LIFE_MS, Ticket};
 
 /// LIMIT: blocks of a file. One whose writer asked for so small ones that there would be more is said to have larger ones.
 pub const BLOCKS_MAX: u64 = 1 << 16;
+/// Bits of a block's number that tell it from the others of its file.
+const ORDINAL_BITS: u32 = 20;
 /// `storage_types`: a disk.
 const DISK: u32 = 1;
 
@@ -96,9 +98,14 @@ fn block_size(file: &FileStatus) -> u64 {
 
 /// The number of a block of a file, whose number is `of`.
 pub fn block_id(of: u64, start: u64, size: u64) -> u64 {
-    let ordinal = start / size.max(1) % (1 << 20);
+    let ordinal = start / size.max(1) % (1 << ORDINAL_BITS);
     // Below 2^63: what is negative in Java is an erasure-coded block there.
-    (of << 20 | ordinal) & i64::MAX as u64
+    (of << ORDINAL_BITS | ordinal) & i64::MAX as u64
+}
+
+/// The number of a block's file.
+pub fn file_of(block_id: u64) -> u64 {
+    block_id >> ORDINAL_BITS
 }
 
 /// A gateway as a datanode. Its id is made of its address, so that all gateways call it the same.

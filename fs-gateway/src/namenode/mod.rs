@@ -173,6 +173,8 @@ methods! {
     "setXAttr" changes attributes::set_extended;
     "truncate" changes change::truncate;
     "unsetStoragePolicy" changes change::unset_storage_policy;
+    "updateBlockForPipeline" reads write::update_block;
+    "updatePipeline" reads write::update_pipeline;
 }
 
 /// `file_type`.

@@ -4,19 +4,19 @@
 use std::time::Duration;
 
 use ozone_client::fs::Creation;
-use ozone_client::fs::path::Place;
+use ozone_client::fs::path::{Place, Root};
 use ozone_client::fs::status::FileStatus;
 use ozone_client::proto::om::v1::{OpenFile, OpenMode, RecoverLease, RenewLease, SyncFile};
-use ozone_common::ErrorCode;
+use ozone_common::{Error, ErrorCode};
 use ozone_common::replication::Replication;
 
-use super::locate::block_id;
+use super::locate::{block_id, file_of};
 use super::{Call, describe_named};
 use crate::error::{Answer, Exception, Fault};
 use crate::gateway;
 use crate::hadoop::{
     AddBlockRequest, AppendRequest, AppendResponse, Bool, ClientName, CompleteRequest, CreateRequest,
-    FileStatusResponse, LocatedBlockResponse, Src, Void,
+    FileStatusResponse, LocatedBlock, LocatedBlockResponse, Src, UpdateBlockRequest, ExtendedBlock, Void,
 };
 use crate::ticket::Ticket;
 
@@ -56,9 +56,9 @@ pub async fn create(call: &Call, request: CreateRequest) -> Answer<FileStatusRes
 /// For a file to be closed that could not be written to.
 const CLOSE_WITHIN: Duration = Duration::from_secs(30);
 
-/// An open file as its writer knows it: by its lease, which stays while the file is renamed.
+/// An open file as its writer knows it: by its lease, which stays while the file is renamed, and with one replica, so that the writer asks for no other in place of a gateway that died.
 fn opened_status(status: &FileStatus) -> crate::hadoop::FileStatus {
-    crate::hadoop::FileStatus { file_id: Some(status.lease), ..describe_named(status) }
+    crate::hadoop::FileStatus { file_id: Some(status.lease), block_replication: Some(1), ..describe_named(status) }
 }
 
 /// Always goes on in a block of its own.
@@ -94,29 +94,27 @@ pub async fn append(call: &Call, request: AppendRequest) -> Answer<AppendRespons
     Ok(AppendResponse { block: None, stat: Some(opened_status(&status)) })
 }
 
+/// Where in its file a block ends.
+fn end_of(block: ExtendedBlock) -> u64 {
+    block.generation_stamp.saturating_add(block.num_bytes())
+}
+
 pub async fn add_block(call: &Call, request: AddBlockRequest) -> Answer<LocatedBlockResponse> {
     let AddBlockRequest { src, client_name, previous, exclude_nodes, file_id } = request;
     let place = call.place_of_lease("add a block to", &src)?;
     let lease = file_id.unwrap_or(0);
     let known = match call.gateway.open.get(&lease) {
         Some(known) => known,
-        None => {
-            // Another gateway opened it.
-            let status = call.status(&place, &src).await?;
-            if status.lease != lease {
-                let text = format!("{src} (inode {lease}) Holder {client_name} does not have any open files.");
-                return Err(Fault::new(Exception::LeaseExpired, text));
-            }
-            (&status).into()
-        }
+        // Another gateway opened it.
+        None => (&held_by(call, &place, lease, &client_name).await.map_err(|error| Fault::at(error, &src))?).into(),
     };
-    let start = previous.map_or(known.length, |block| block.generation_stamp + block.num_bytes());
+    let start = previous.map_or(known.length, end_of);
     let mut datanodes = call.datanodes();
     datanodes.retain(|datanode| {
         !exclude_nodes.iter().any(|excluded| excluded.id.datanode_uuid == datanode.id.datanode_uuid)
     });
-    // One is enough: it writes to as many real datanodes as the bucket wants.
-    datanodes.truncate(1);
+    // The first writes to as many real datanodes as the bucket wants; the second stands by.
+    datanodes.truncate(2);
     if datanodes.is_empty() {
         let text = format!(
             "File {src} could only be written to 0 of the 1 minReplication nodes: the client excludes every gateway"
@@ -127,10 +125,39 @@ pub async fn add_block(call: &Call, request: AddBlockRequest) -> Answer<LocatedB
         lease,
         block_size: known.block_size,
         kept: known.kept.map_or(0, Replication::number),
+        standby: datanodes.get(1).map(|standby| standby.id.datanode_uuid.clone()).unwrap_or_default(),
         ..call.ticket(&place, start)
     };
-    let id = block_id(lease, start, known.block_size);
-    Ok(LocatedBlockResponse { block: call.located(ticket, id, 0, datanodes) })
+    // A recovery names nothing but the block.
+    let pool_id = format!("{}/{}/{}", call.gateway.pool, ticket.volume, ticket.bucket);
+    let mut block = call.located(ticket, block_id(lease, start, known.block_size), 0, datanodes);
+    block.b.pool_id = pool_id;
+    Ok(LocatedBlockResponse { block })
+}
+
+/// The file of a lease in the bucket of `place`, where it is that client's.
+async fn held_by(call: &Call, place: &Place, lease: u64, client: &str) -> Result<FileStatus, Error> {
+    let ended = || Error::new(ErrorCode::LeaseEnded, format!("Holder {client} does not have any open files."));
+    let Place::In(bucket, _) = place else { return Err(ended()) };
+    let (holder, status) = call.fs.leased(&call.ctx, bucket, lease).await?;
+    if holder == client { Ok(status) } else { Err(ended()) }
+}
+
+/// A pipeline broke: the token with which its block goes on at the standby, which asks how far the file is.
+pub async fn update_block(call: &Call, request: UpdateBlockRequest) -> Answer<LocatedBlockResponse> {
+    let b = request.block;
+    let bucket = b.pool_id.strip_prefix(&call.gateway.pool).map(|bucket| Root::Volumes.find(bucket));
+    let Some(Ok(place @ Place::In(..))) = bucket else {
+        return Err(Fault::new(Exception::Io, format!("block {} of {} is not being written", b.block_id, b.pool_id)));
+    };
+    let ticket = Ticket { lease: file_of(b.block_id), ..call.ticket(&place, b.generation_stamp) };
+    let block = call.located(ticket, b.block_id, b.num_bytes(), Vec::new());
+    Ok(LocatedBlockResponse { block: LocatedBlock { b, ..block } })
+}
+
+/// Which gateway takes a block's bytes is written down nowhere.
+pub async fn update_pipeline(_: &Call, _: Void) -> Answer<Void> {
+    Ok(Void {})
 }
 
 /// What was not synced of it is in nobody's file.
@@ -144,7 +171,7 @@ pub async fn fsync(_: &Call, _: Void) -> Answer<Void> {
 }
 
 pub async fn complete(call: &Call, request: CompleteRequest) -> Answer<Bool> {
-    let CompleteRequest { src, client_name, file_id, .. } = request;
+    let CompleteRequest { src, client_name, last, file_id } = request;
     let place = call.place_of_lease("complete", &src)?;
     let lease = file_id.unwrap_or(0);
     if call.gateway.closed.get(&lease).is_some() {
@@ -157,7 +184,7 @@ pub async fn complete(call: &Call, request: CompleteRequest) -> Answer<Bool> {
         // Another gateway took its last block, which closed it.
         Err(error) if error.code == ErrorCode::LeaseEnded => {
             let status = call.status(&place, &src).await?;
-            if status.lease != 0 || status.is_directory {
+            if status.lease != 0 || status.is_directory || status.length < last.map_or(0, end_of) {
                 let text = format!("{src} (inode {lease}) Holder {client_name} does not have any open files.");
                 return Err(Fault::new(Exception::LeaseExpired, text));
             }
