@@ -104,7 +104,7 @@ pub async fn start(config: Config, secret: ClusterSecret, env: Env, shutdown: Ca
         Presence { datanode, incarnation, host, data_port: data_address.port(), http_port: http_address.port() };
     let metrics = Arc::new(ReportMetrics::new());
     let hub = Hub::new(store.clone(), copier.clone());
-    let orders = Orders::new(store.clone(), copier, term, metrics.clone(), tasks.clone());
+    let orders = Orders::new(store.clone(), copier, term, env.clock.clone(), metrics.clone(), tasks.clone());
     let reporter = Reporter::new(presence, secret.clone(), env, hub.clone(), orders, metrics);
     tasks.spawn(hub.run(shutdown.clone()));
     for address in config.scm_addresses {

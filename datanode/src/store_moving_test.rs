@@ -387,7 +387,7 @@ fn of_an_old_replica_and_a_new_one_the_deletes_of_both_count() {
             world.settle();
             outcome(&removed).unwrap();
         }
-        world.store().begin_import(container(1), Default::default()).unwrap();
+        world.store().begin_import(container(1), 0, Default::default()).unwrap();
         for local in [1, 2] {
             let data = content(block(1, local), 5000);
             let (told, done) = answer();

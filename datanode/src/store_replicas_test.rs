@@ -44,9 +44,9 @@ fn a_copy_block_by_block_has_the_digest_of_its_source() {
     for limit in [1, 7, 1000] {
         let mut copy = World::new(2);
         copy.store()
-            .begin_import(container(1), NewReplica { members: &[Bytes::from_static(&[2; 16])], media: None })
+            .begin_import(container(1), 0, NewReplica { members: &[Bytes::from_static(&[2; 16])], media: None })
             .unwrap();
-        assert_eq!(code(copy.store().begin_import(container(1), Default::default())), ErrorCode::InvalidArgument);
+        assert_eq!(code(copy.store().begin_import(container(1), 0, Default::default())), ErrorCode::InvalidArgument);
         let mut deletes = Vec::new();
         for page in pages(&source, limit) {
             assert!(page.blocks.len() <= limit);
@@ -154,7 +154,7 @@ fn a_removed_replica_is_whole_or_gone_after_any_crash() {
             assert_eq!(code(world.seal(block(1, 2), 2, None)), ErrorCode::ContainerNotOpen);
             world.delete(1, 1, 5, 9).unwrap();
             assert!(world.report(1).is_none());
-            world.store().begin_import(container(1), Default::default()).unwrap();
+            world.store().begin_import(container(1), 0, Default::default()).unwrap();
             assert_eq!(code(put(&mut world)), ErrorCode::ContainerNotOpen);
             world.store().end_import(container(1), 3, None).unwrap();
             world.settle();
@@ -274,7 +274,7 @@ fn what_a_copy_replaces_is_told_to_be_gone() {
     world.store().remove(container(1), done);
     world.settle();
     outcome(&told).unwrap();
-    world.store().begin_import(container(1), Default::default()).unwrap();
+    world.store().begin_import(container(1), 0, Default::default()).unwrap();
     let changes = world.store().take_changes().replicas;
     assert!(changes.iter().any(|report| report.state == ReplicaState::Deleted), "{changes:?}");
 }
@@ -284,7 +284,7 @@ fn a_copy_that_a_crash_interrupts_is_gone() {
     let mut world = World::new(1);
     world
         .store()
-        .begin_import(container(1), NewReplica { members: &[Bytes::from_static(&[2; 16])], media: None })
+        .begin_import(container(1), 0, NewReplica { members: &[Bytes::from_static(&[2; 16])], media: None })
         .unwrap();
     copy_block(&mut world);
     assert!(world.report(1).is_none(), "nobody is told before it is whole");
@@ -292,7 +292,7 @@ fn a_copy_that_a_crash_interrupts_is_gone() {
     world.settle();
     assert!(world.report(1).is_none());
     assert_eq!(world.store().standing(container(1)), Standing::Absent);
-    world.store().begin_import(container(1), Default::default()).unwrap();
+    world.store().begin_import(container(1), 0, Default::default()).unwrap();
 }
 
 #[test]
@@ -301,7 +301,7 @@ fn a_copy_that_lacks_blocks_is_never_taken_for_a_sound_one() {
     for has_block in [true, false] {
         for settles in [false, true] {
             let mut world = World::new(1);
-            world.store().begin_import(container(1), Default::default()).unwrap();
+            world.store().begin_import(container(1), 0, Default::default()).unwrap();
             if has_block {
                 copy_block(&mut world);
             }

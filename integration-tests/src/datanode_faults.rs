@@ -21,13 +21,12 @@ const HEALING_MAX: Duration = Duration::from_secs(120);
 /// LIMIT: of each disk, where datanodes have disks of their own.
 const DISK_BYTES: u64 = 1 << 30;
 
-/// A cluster that forgets the dead soon, and whose containers are small, so that there are many.
-const SETTINGS: [&str; 12] = [
+/// A cluster that forgets the dead soon.
+const SETTINGS: [&str; 11] = [
     "scm.heartbeat=200ms",
     "scm.stale_after=1s",
     "scm.dead_after=3s",
     "scm.replication_interval=300ms",
-    "scm.container_size=16MiB",
     "datanode.scan_bandwidth=1GiB",
     "datanode.scan_interval=1s",
     "datanode.metadata_scan_interval=1s",
@@ -44,7 +43,7 @@ const SETTLED_AFTER: Duration = Duration::from_secs(80);
 /// See the module.
 #[derive(Clone, Debug)]
 pub struct DatanodeFaults {
-    /// For how long.
+    /// For how long; at least until each kind of fault has happened.
     pub time: Duration,
     /// Chooses the faults and the load.
     pub seed: u64,
@@ -52,6 +51,8 @@ pub struct DatanodeFaults {
     pub replication: String,
     /// Two more than that needs.
     pub datanodes: u32,
+    /// MiB of a container: the smaller they are, the more there are of them.
+    pub container_mib: u32,
     /// Whether each datanode has two small disks, which fail as well. Only where [`Disk::are_possible`].
     pub disks: bool,
 }
@@ -78,8 +79,7 @@ enum Fault {
 }
 
 const FAULTS: [Fault; 6] = [Fault::Kill, Fault::Cut, Fault::Rot, Fault::Pause, Fault::Wipe, Fault::Kill];
-const FAULTS_OF_DISKS: [Fault; 8] =
-    [Fault::Break, Fault::Fill, Fault::Hang, Fault::Kill, Fault::Wipe, Fault::Rot, Fault::Fill, Fault::Cut];
+const FAULTS_OF_DISKS: [Fault; 3] = [Fault::Break, Fault::Fill, Fault::Hang];
 
 /// Where clients and other datanodes reach them: there [`Link`]s pass on to where they listen.
 const REACHED_AT: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
@@ -97,7 +97,8 @@ impl DatanodeFaults {
     pub fn run(&self) {
         let set = SETTINGS.map(str::to_owned).to_vec();
         let volumes = format!("dev.volumes={}", if self.disks { 2 } else { 1 });
-        let set = [set, vec![volumes, format!("datanode.host={REACHED_AT}")]].concat();
+        let size = format!("scm.container_size={}MiB", self.container_mib);
+        let set = [set, vec![volumes, size, format!("datanode.host={REACHED_AT}")]].concat();
         let mut cluster = Cluster::start(Options { datanodes: self.datanodes, set, ..Options::processes() });
         let disks = if self.disks { self.disks(&mut cluster) } else { Disks::new() };
         let links = links(&cluster);
@@ -107,19 +108,21 @@ impl DatanodeFaults {
         load.progress(200);
         let mut random = Random(self.seed);
         let (started, mut count, mut last) = (Instant::now(), 0, None);
-        let faults = if self.disks { &FAULTS_OF_DISKS[..] } else { &FAULTS[..] };
-        for fault in faults.iter().cycle() {
-            if started.elapsed() >= self.time || load.has_ended() {
-                break;
+        let faults = [&FAULTS[..], if self.disks { &FAULTS_OF_DISKS } else { &[] }].concat();
+        let mut round = Vec::new();
+        while (started.elapsed() < self.time || count < faults.len()) && !load.has_ended() {
+            if round.is_empty() {
+                round.clone_from(&faults);
             }
+            let fault = round.swap_remove(random.below(round.len() as u64) as usize);
             let role = format!("dn{}", 1 + random.below(self.datanodes.into()));
             if matches!(fault, Fault::Rot | Fault::Wipe | Fault::Break | Fault::Hang) {
                 self.settled(&cluster, last);
-                last = Some(*fault);
+                last = Some(fault);
             }
             eprintln!("{:5.1} s: {fault:?} {role}", started.elapsed().as_secs_f32());
             let disks = disks.get(&role).map_or(&[][..], Vec::as_slice);
-            happen(*fault, &mut cluster, &role, disks, &links[&role], &mut random);
+            happen(fault, &mut cluster, &role, disks, &links[&role], &mut random);
             count += 1;
             load.progress(20);
         }
@@ -218,7 +221,9 @@ impl DatanodeFaults {
             let healthy = ask(cluster, &["admin", "datanode", "list", "--health", "healthy"]);
             let worst = report["worst"].as_array().into_iter().flatten();
             let missing = worst.filter(|container| container["health"] == "MISSING");
-            let unwell = ["UNDER_REPLICATED", "OVER_REPLICATED"].iter().any(|health| report["stats"][health] != 0)
+            let unwell = ["UNHEALTHY", "UNDER_REPLICATED", "OVER_REPLICATED"]
+                .iter()
+                .any(|health| report["stats"][health] != 0)
                 || missing.filter_map(|container| container["containerID"].as_u64()).any(|id| !is_empty(cluster, id));
             let all_there = healthy.as_array().is_some_and(|nodes| nodes.len() == self.datanodes as usize);
             if told.elapsed() > HEALING_MAX / 4 {

@@ -146,10 +146,12 @@ impl FileSystem {
         let lease_after = lease.saturating_sub(1);
         let request = om::ListOpenFiles { bucket: Some(bucket.clone()), lease_after, limit: 1, ..Default::default() };
         let open = self.client.list_open_files(ctx, request).await?.files.pop().filter(|open| open.lease == lease);
-        let ended = || Error::new(ErrorCode::LeaseEnded, format!("lease {lease} has ended: the file was closed or replaced"));
+        let ended =
+            || Error::new(ErrorCode::LeaseEnded, format!("lease {lease} has ended: the file was closed or replaced"));
         let om::OpenFileInfo { path, holder, .. } = open.ok_or_else(ended)?;
         let status = self.look(ctx, &Place::In(bucket.clone(), path)).await?.filter(|status| status.lease == lease);
-        let moved = || Error::new(ErrorCode::Unavailable, format!("the file of lease {lease} is being renamed or closed"));
+        let moved =
+            || Error::new(ErrorCode::Unavailable, format!("the file of lease {lease} is being renamed or closed"));
         Ok((holder, status.ok_or_else(moved)?))
     }
 

@@ -12,7 +12,7 @@
 //!
 //!  pace.rs ◀─ foreground.rs   how fast, and what clients have to say to that
 //! ```
-//! One that this process left half done is begun anew by the next.
+//! One that this process left half done is begun anew by the next: its blocks are not synced before its end.
 //!
 //! LIMIT: [`COPIES_MAX`] copies at a time, at [`crate::config::Config::copy_bandwidth`] together.
 
@@ -153,12 +153,23 @@ impl Copier {
         fill: impl Future<Output = Result<Option<String>>>,
     ) -> Result<()> {
         let store = &self.store;
+        // ORDER: before what is here goes.
+        if !store.has_room_for(container, command.bytes) {
+            return Err(Error::new(
+                ErrorCode::DiskFull,
+                format!("no disk volume has room for {} bytes", command.bytes),
+            ));
+        }
         // What was deleted here may not be deleted there yet, and this node answered for it: nobody would say it again.
         let deleted = store.deleted(container)?;
         if store.standing(container) != Standing::Absent {
             answered(|done| store.remove(container, done)).await?;
         }
-        store.begin_import(container, NewReplica { members: &command.members, media: command.media().into() })?;
+        store.begin_import(
+            container,
+            command.bytes,
+            NewReplica { members: &command.members, media: command.media().into() },
+        )?;
         let filled = async {
             let flaw = fill.await?;
             self.delete(container, &deleted).await?;

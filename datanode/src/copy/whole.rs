@@ -4,6 +4,7 @@
 //!  pages of blocks ─▶ those not here are read, verified and stored ─▶ what was deleted meanwhile ─▶ closed, reported with its digest
 //! ```
 //! Where a source fails, the next one goes on in the middle of what is being read; so a copy is made even where each source has lost something else.
+//! Where none can be reached they are waited for, and the copy goes on at the byte where it was.
 //! The SCM compares digests before it counts a copy. A replica here that is whole and only lacks deletes gets these.
 //!
 //! LIMIT: [`READS_MAX`] blocks at a time.
@@ -21,6 +22,8 @@ use crate::store::{BlockPage, LocalRange, Standing, StoredBlock};
 
 /// All sources are given up once each failed so often with nothing between.
 const ROUNDS: usize = 3;
+/// The same where they are out of reach in the middle of a block: enough for a datanode to start again.
+const ROUNDS_AWAY: usize = 30;
 
 /// Copies the replica that each of `sources` has, at least one: shard `shard`, or where that is 0 all of it.
 pub(super) async fn copy(
@@ -50,7 +53,11 @@ struct Copy<'a> {
 
 /// What failed since something last succeeded.
 #[derive(Default)]
-struct Failures(usize);
+struct Failures {
+    count: usize,
+    /// Bytes were on their way, and no source said that it cannot give them.
+    is_interrupted: bool,
+}
 
 impl<'a> Copy<'a> {
     /// Whom to ask, and in which turn that is.
@@ -61,9 +68,11 @@ impl<'a> Copy<'a> {
 
     /// Passes on to the next source, or gives `error` back where all failed.
     async fn pass_on(&self, turn: usize, failures: &mut Failures, error: Error) -> Result<()> {
-        failures.0 += 1;
+        failures.count += 1;
+        failures.is_interrupted &= matches!(error.code, ErrorCode::Unavailable | ErrorCode::ShuttingDown);
+        let rounds = if failures.is_interrupted { ROUNDS_AWAY } else { ROUNDS };
         let count = self.sources.len();
-        if failures.0 >= ROUNDS * count {
+        if failures.count >= rounds * count {
             return Err(error);
         }
         // Others may have passed on before.
@@ -71,7 +80,7 @@ impl<'a> Copy<'a> {
             let source = self.sources[turn % count];
             tracing::warn!(container = %source.container, source = %source.target, %error, "a copy goes on without its source");
         }
-        if failures.0.is_multiple_of(count) {
+        if failures.count.is_multiple_of(count) {
             tokio::time::sleep(REST).await;
         }
         Ok(())
@@ -148,12 +157,13 @@ impl<'a> Copy<'a> {
 
     /// Reads a block and stores it.
     async fn fetch(&self, stored: &StoredBlock) -> Result<()> {
-        let (mut failures, mut incoming) = (Failures::default(), Incoming::new(self.copier, *stored));
+        let (mut failures, mut incoming) =
+            (Failures { count: 0, is_interrupted: true }, Incoming::new(self.copier, *stored));
         loop {
             let ((source, turn), before) = (self.source(), incoming.at);
             let Some(error) = incoming.take_from(source).await? else { return incoming.finish().await };
             if incoming.at > before {
-                failures = Failures::default();
+                failures.count = 0;
             }
             if matches!(error.code, ErrorCode::BlockNotFound | ErrorCode::BlockDeleted) {
                 return Err(error);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ozone_common::env::Clock;
 use ozone_common::id::ContainerId;
 use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, ErrorCode, Result};
@@ -25,6 +26,7 @@ const COMMANDS_MAX: usize = 256;
 pub(crate) struct Orders {
     store: Arc<Store>,
     term: TermGuard,
+    clock: Arc<dyn Clock>,
     places: Arc<Semaphore>,
     /// Transactions being carried out, and who is to be told: the SCM repeats itself, and its next leader asks again what the last one asked. It may ask for more of the same
     /// transaction, where this node got another container meanwhile.
@@ -40,11 +42,12 @@ impl Orders {
         store: Arc<Store>,
         copier: Arc<Copier>,
         term: TermGuard,
+        clock: Arc<dyn Clock>,
         metrics: Arc<ReportMetrics>,
         tasks: TaskTracker,
     ) -> Arc<Self> {
         let places = Arc::new(Semaphore::new(COMMANDS_MAX));
-        Arc::new(Self { store, term, places, deleting: Mutex::default(), copier, tasks, metrics })
+        Arc::new(Self { store, term, clock, places, deleting: Mutex::default(), copier, tasks, metrics })
     }
 
     /// A place for one more command. cancel-safe.
@@ -103,13 +106,17 @@ impl Orders {
         });
     }
 
-    /// Removes a replica.
+    /// Removes a replica, unless the command was so long on its way that the SCM may count on it again.
     pub fn remove(self: &Arc<Self>, term: u64, command: DeleteReplica, place: OwnedSemaphorePermit) {
         let orders = self.clone();
         self.tasks.spawn(async move {
             let remove = async {
                 let container = container_id(command.container)?;
                 orders.admit(term).await?;
+                if command.not_after_ms != 0 && command.not_after_ms < orders.clock.now_ms() {
+                    let text = "the command came too late, or this clock is ahead of the SCM's";
+                    return Err(Error::new(ErrorCode::DeadlineExceeded, text));
+                }
                 tracing::info!(%container, term, "told to remove a replica");
                 let (sender, done) = oneshot::channel();
                 orders.store.remove(container, tell(sender));

@@ -350,11 +350,22 @@ impl Answer {
         self.reply.finish(response, payload);
     }
 
-    /// Ends with an error. The audit trail keeps those about what the client may do.
+    /// Ends with an error. The audit trail keeps those about what the client may do, and writes that no sound client asks for.
     pub fn refuse(self, error: Error) {
         self.note(Some(&error));
         if error.code == ErrorCode::InvalidToken {
             self.metrics.denied.increment(1);
+        }
+        let is_write = matches!(self.op, Op::PutSmall | Op::OpenBlock | Op::WriteChunk | Op::FinishBlock);
+        let is_bad = matches!(
+            error.code,
+            ErrorCode::Corrupt
+                | ErrorCode::TooLarge
+                | ErrorCode::OutOfOrder
+                | ErrorCode::InvalidBlock
+                | ErrorCode::BlockNotFound
+        );
+        if error.code == ErrorCode::InvalidToken || is_write && is_bad {
             audit(&Record {
                 role: "datanode",
                 who: &self.peer.client.to_string(),

@@ -117,15 +117,27 @@ impl Store {
         Ok(here == page.blocks)
     }
 
-    /// Makes room for a copy of a container; its blocks come by [`Store::put_small`] and [`Store::open_block`].
+    /// Whether a disk volume has room for a copy of so many bytes, once what is here of its container is gone.
+    pub(crate) fn has_room_for(&self, container: ContainerId, bytes: u64) -> bool {
+        let here = self.shared.get(container).map(|replica| (replica.volume, replica.totals.lock().counts.used));
+        self.shared.volumes().filter(|volume| volume.failure().is_none()).any(|volume| {
+            let freed = here.filter(|(on, _)| *on == volume.number).map_or(0, |(_, used)| used);
+            volume.available().saturating_add(freed) >= bytes
+        })
+    }
+
+    /// Begins a copy of a container of about so many bytes; its blocks come by [`Store::put_small`] and [`Store::open_block`].
     ///
     /// # Errors
     /// `InvalidArgument` where a replica is here; `DiskFull`, `VolumeFailed`.
-    pub(crate) fn begin_import(&self, container: ContainerId, new: NewReplica<'_>) -> Result<(), Error> {
+    pub(crate) fn begin_import(&self, container: ContainerId, bytes: u64, new: NewReplica<'_>) -> Result<(), Error> {
         if self.shared.get(container).is_some() {
             return Err(Error::invalid(format!("a replica of container {container} is here already")));
         }
-        let replica = self.shared.get_or_new(container, 0, new)?;
+        let (roomy, others): (Vec<_>, Vec<_>) =
+            self.shared.places(container).into_iter().partition(|volume| volume.available() >= bytes);
+        // What was just removed may not show as room yet.
+        let replica = self.shared.begin(container, 0, new, if roomy.is_empty() { others } else { roomy })?;
         let mut state = replica.state.lock();
         (state.phase, state.importing) = (Phase::Open, true);
         Ok(())

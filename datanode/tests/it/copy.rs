@@ -1,14 +1,18 @@
 //! Replicas that a datanode makes of what others have, and those that it had better not make.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use ozone_common::checksum::crc32c;
 use ozone_common::env::Env;
 use ozone_ec::{Layout, Scheme, Stripe, Trailer};
 use ozone_proto::common::v1::NodeAddress;
 use ozone_proto::scm::v1::{
-    CloseContainer, ContainerBlocks, ContainerReplicaReport, DeleteBlocks, LocalRange, NodeReport, ReplicaState,
-    ReplicateContainer, SendFullReport, node_command::Command,
+    CloseContainer, ContainerBlocks, ContainerReplicaReport, DeleteBlocks, DeleteReplica, LocalRange, NodeReport,
+    ReplicaState, ReplicateContainer, SendFullReport, node_command::Command,
 };
+use tokio::io::AsyncReadExt;
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::fake_scm::FakeScm;
 use crate::node::{Node, block, bytes, damage, member, secret};
@@ -73,9 +77,13 @@ impl Member {
 
     /// Has it make a replica; whether anything came of it.
     async fn makes(&self, command: ReplicateContainer) -> bool {
-        let id = command.container;
+        self.has_after(command.container, Command::Replicate(command)).await
+    }
+
+    /// Whether it has a replica of a container once a command was carried out.
+    async fn has_after(&self, id: u64, command: Command) -> bool {
         let asked = self.scm.reports().last().map_or(0, |(_, report)| report.sequence);
-        self.scm.send(1, Command::Replicate(command)).await;
+        self.scm.send(1, command).await;
         // It begins within twenty heartbeats, a second.
         let is_done = |report: &NodeReport| report.sequence > asked + 20 && !report.copying.contains(&id);
         let (_, done) = self.scm.report("it has ended", is_done).await;
@@ -275,6 +283,59 @@ async fn of_a_source_that_gives_less_than_it_lists_nothing_is_kept() {
     }
     assert!(!target.makes(target.copy_of(1, &[&source])).await);
     assert_eq!(disk.list(&target.node.folder.path().join("disk1/containers")).unwrap(), Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn a_replica_goes_neither_for_a_copy_without_room_nor_by_a_late_command() {
+    let (source, target) = (Member::start().await, Member::start().await);
+    let data = bytes(1000, 1);
+    for (local, member) in [(1, &source), (2, &target)] {
+        member.node.client.put(block(1, local), &data).await.unwrap();
+        member.close(1).await;
+    }
+    let remove = |not_after_ms| Command::DeleteReplica(DeleteReplica { container: 1, not_after_ms });
+    let too_large = ReplicateContainer { bytes: 1 << 60, ..target.copy_of(1, &[&source]) };
+    for command in [Command::Replicate(too_large), remove(1)] {
+        assert!(target.has_after(1, command).await);
+        target.node.client.holds(block(1, 2), &data).await;
+    }
+    target.scm.send(1, remove(u64::MAX)).await;
+    target.scm.replica(1, "DELETED", |replica| replica.state == ReplicaState::Deleted as i32).await;
+}
+
+#[tokio::test]
+async fn a_copy_goes_on_where_it_was_when_its_only_source_comes_back() {
+    let (source, target) = (Member::start().await, Member::start().await);
+    for local in 1..=10 {
+        source.node.client.put(block(1, local), &bytes(100_000, local as u8)).await.unwrap();
+    }
+    source.close(1).await;
+    let (link, to) = (TcpListener::bind("127.0.0.2:0").await.unwrap(), source.node.handle.data_address());
+    let mut command = target.copy_of(1, &[&source]);
+    (command.sources[0].host, command.sources[0].data_port) =
+        ("127.0.0.2".into(), link.local_addr().unwrap().port().into());
+    // One connection, which breaks before it has carried all blocks.
+    let pass_most = async || {
+        let (mut near, mut far) = (link.accept().await.unwrap().0, TcpStream::connect(to).await.unwrap());
+        let ((mut asked, mut answered), (answers, mut asks)) = (near.split(), far.split());
+        let mut answers = answers.take(750_000);
+        tokio::select! {
+            _ = tokio::io::copy(&mut asked, &mut asks) => {}
+            _ = tokio::io::copy(&mut answers, &mut answered) => {}
+        }
+    };
+    let interrupted = async {
+        pass_most().await;
+        let away = async { while link.accept().await.is_ok() {} };
+        tokio::time::timeout(Duration::from_secs(4), away).await.unwrap_err();
+        pass_most().await;
+    };
+    let began = tokio::time::Instant::now();
+    tokio::select! {
+        is_made = target.makes(command) => assert!(is_made && began.elapsed() > Duration::from_secs(4)),
+        () = interrupted => panic!("it was begun anew"),
+    }
+    assert_eq!(target.closed(1).await.digest, source.closed(1).await.digest);
 }
 
 /// As those of shards mostly are.

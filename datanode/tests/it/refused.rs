@@ -1,4 +1,4 @@
-//! Bad input of every kind is refused, leaves one line where it is about what a client may do, and nothing on the disk.
+//! Bad input of every kind is refused, leaves one line in the audit trail, and nothing on the disk.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -85,7 +85,7 @@ async fn bad_input_is_refused_with_one_line_and_writes_nothing() {
         let refused = connection.call(&request, payload, Instant::now() + DEADLINE).await.map(drop).unwrap_err();
         assert_eq!(refused.code, expected, "{what}: {refused}");
         let lines = LINES.lock().get(what).copied().unwrap_or(0);
-        assert_eq!(lines, u32::from(expected == ErrorCode::InvalidToken), "{what}");
+        assert_eq!(lines, 1, "{what}");
         assert_eq!(files(&containers), Vec::<PathBuf>::new(), "{what}");
     }
     // The same request again, with its good token: what it wrote the first time stays.
@@ -95,7 +95,7 @@ async fn bad_input_is_refused_with_one_line_and_writes_nothing() {
     let size = || files(&containers).iter().map(|path| path.metadata().unwrap().len()).sum::<u64>();
     let written = size();
     assert_eq!(call(&payload).await.map(drop).unwrap_err().code, ErrorCode::InvalidBlock);
-    assert_eq!(size(), written);
+    assert_eq!((size(), LINES.lock()["again"]), (written, 1));
     client.holds(id, &payload).await;
     node.stop().await;
 }

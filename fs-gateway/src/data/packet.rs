@@ -6,8 +6,8 @@
 
 use std::io;
 
-use ozone_client::memory::{Memory, Reservation};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use ozone_client::memory::{Memory, Reservation};
 use ozone_common::checksum::crc32c;
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt};

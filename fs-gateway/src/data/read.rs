@@ -15,8 +15,8 @@ use super::{Next, SUCCESS, Wire};
 use crate::checksum::{BYTES_PER_CRC, BlockChecksum};
 use crate::gateway::{Gateway, STREAM};
 use crate::hadoop::{
-    BaseHeader, BlockChecksumOptions, BlockOpResponse, ClientReadStatus, OpBlockChecksum,
-    OpBlockChecksumResponse, OpReadBlock, PacketHeader, ReadOpChecksumInfo,
+    BaseHeader, BlockChecksumOptions, BlockOpResponse, ClientReadStatus, OpBlockChecksum, OpBlockChecksumResponse,
+    OpReadBlock, PacketHeader, ReadOpChecksumInfo,
 };
 
 /// Bytes of data in a packet at most. Clients hold one at a time.

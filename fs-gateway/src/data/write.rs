@@ -69,7 +69,8 @@ async fn open(gateway: &Gateway, request: &OpWriteBlock) -> Result<Option<Block>
             recovered => recovered.map(|_| None),
         },
         stage => {
-            let text = format!("a block in stage {stage}: new ones (6) and those that are recovered (3, 5) can be written");
+            let text =
+                format!("a block in stage {stage}: new ones (6) and those that are recovered (3, 5) can be written");
             Err(Error::new(ErrorCode::NotSupported, text))
         }
     }
@@ -87,7 +88,8 @@ async fn recover(gateway: &Gateway, ticket: &Ticket, answered: u64) -> Result<Bl
     // The OM takes bytes only at the file's end: should the other gateway still live, it cannot add these again.
     block.sync().await?;
     if block.received < answered {
-        let text = format!("{answered} bytes of the block were answered, and {} outlived their gateway", block.received);
+        let text =
+            format!("{answered} bytes of the block were answered, and {} outlived their gateway", block.received);
         return Err(Error::new(ErrorCode::OutOfOrder, text));
     }
     metrics::counter!("ozone_fs_pipeline_recoveries_total").increment(1);

@@ -7,16 +7,16 @@ use ozone_client::fs::Creation;
 use ozone_client::fs::path::{Place, Root};
 use ozone_client::fs::status::FileStatus;
 use ozone_client::proto::om::v1::{OpenFile, OpenMode, RecoverLease, RenewLease, SyncFile};
-use ozone_common::{Error, ErrorCode};
 use ozone_common::replication::Replication;
+use ozone_common::{Error, ErrorCode};
 
 use super::locate::{block_id, file_of};
 use super::{Call, describe_named};
 use crate::error::{Answer, Exception, Fault};
 use crate::gateway;
 use crate::hadoop::{
-    AddBlockRequest, AppendRequest, AppendResponse, Bool, ClientName, CompleteRequest, CreateRequest,
-    FileStatusResponse, LocatedBlock, LocatedBlockResponse, Src, UpdateBlockRequest, ExtendedBlock, Void,
+    AddBlockRequest, AppendRequest, AppendResponse, Bool, ClientName, CompleteRequest, CreateRequest, ExtendedBlock,
+    FileStatusResponse, LocatedBlock, LocatedBlockResponse, Src, UpdateBlockRequest, Void,
 };
 use crate::ticket::Ticket;
 

@@ -19,13 +19,16 @@ struct Args {
     /// Two more than that needs.
     #[arg(long, default_value_t = 5)]
     datanodes: u32,
+    /// MiB of a container.
+    #[arg(long, default_value_t = 64)]
+    container_mib: u32,
     /// Each datanode has two small disks, which fail as well. Needs root.
     #[arg(long)]
     disks: bool,
 }
 
 fn main() {
-    let Args { time, seed, replication, datanodes, disks } = Args::parse();
-    DatanodeFaults { time: Duration::from_secs(time), seed, replication, datanodes, disks }.run();
+    let Args { time, seed, replication, datanodes, container_mib, disks } = Args::parse();
+    DatanodeFaults { time: Duration::from_secs(time), seed, replication, datanodes, container_mib, disks }.run();
     println!("all is there");
 }

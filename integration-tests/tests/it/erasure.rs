@@ -8,7 +8,7 @@ use ozone_integration_tests::{Cluster, DatanodeFaults, eventually};
 use crate::heal::{id, json, ok, start};
 
 const MIB: usize = 1 << 20;
-/// Near the edges of small blocks, checksum windows, cells and stripes of rs-3-2-1024k.
+/// Near the edges of small blocks, checksum windows, cells and stripes of three and of six cells.
 const LENGTHS: [usize; 12] = [
     1,
     MIB,
@@ -28,9 +28,9 @@ fn file(cluster: &Cluster, length: usize) -> PathBuf {
     cluster.scratch().join(format!("file-{length}"))
 }
 
-fn write(cluster: &Cluster) {
+fn write(cluster: &Cluster, scheme: &str) {
     ok(cluster, "sh volume create /vol-ec");
-    ok(cluster, "sh bucket create /vol-ec/coded --type EC --replication rs-3-2-1024k --inline never");
+    ok(cluster, &format!("sh bucket create /vol-ec/coded --type EC --replication {scheme} --inline never"));
     for length in LENGTHS {
         let mut state = length as u32;
         let mut byte = || {
@@ -67,21 +67,39 @@ fn is_whole(cluster: &Cluster, gone: &[String]) -> Option<()> {
     (!unwell && !left && report["copying"] == 0).then_some(())
 }
 
-#[test]
-fn keys_outlive_two_datanodes_and_after_a_while_two_more() {
-    let mut cluster = start(7);
-    write(&cluster);
+/// Two datanodes die and what they had is made anew on the rest, of which `parity` more die then.
+fn check_losses(data: u32, parity: u32) {
+    let mut cluster = start(data + parity + 2);
+    write(&cluster, &format!("rs-{data}-{parity}-1024k"));
     verify(&cluster);
     let gone = ["dn1", "dn2"].map(|role| id(&cluster, role));
     ["dn1", "dn2"].iter().for_each(|role| drop(cluster.kill_role(role)));
     verify(&cluster);
     eventually("what the dead had is on others", || is_whole(&cluster, &gone));
-    ["dn3", "dn4"].iter().for_each(|role| drop(cluster.kill_role(role)));
+    (3..3 + parity).for_each(|n| drop(cluster.kill_role(&format!("dn{n}"))));
     verify(&cluster);
+}
+
+#[test]
+fn keys_outlive_two_datanodes_and_after_a_while_two_more() {
+    check_losses(3, 2);
+}
+
+#[test]
+fn keys_of_nine_shards_outlive_two_datanodes_and_after_a_while_three_more() {
+    check_losses(6, 3);
 }
 
 #[test]
 fn no_request_fails_while_datanodes_with_shards_die_rot_and_are_wiped() {
     let replication = "rs-3-2-1024k".into();
-    DatanodeFaults { time: Duration::from_secs(20), seed: 51, replication, datanodes: 7, disks: false }.run();
+    DatanodeFaults {
+        time: Duration::from_secs(40),
+        seed: 51,
+        replication,
+        datanodes: 7,
+        container_mib: 16,
+        disks: false,
+    }
+    .run();
 }

@@ -198,5 +198,12 @@ fn no_request_fails_while_disks_break_and_fill_up() {
 }
 
 fn faults(seed: u64, disks: bool) -> DatanodeFaults {
-    DatanodeFaults { time: Duration::from_secs(20), seed, replication: "THREE".into(), datanodes: 5, disks }
+    DatanodeFaults {
+        time: Duration::from_secs(40),
+        seed,
+        replication: "THREE".into(),
+        datanodes: 5,
+        container_mib: 16,
+        disks,
+    }
 }

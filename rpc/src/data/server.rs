@@ -11,6 +11,7 @@ use bytes::Bytes;
 use metrics::{Counter, Gauge};
 use ozone_common::buffers::Placed;
 use ozone_common::id::{ClientId, ClusterId, DatanodeId};
+use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::datanode::v1::{Hello, LocalSocket, Request, Response};
 use prost::Message;
@@ -328,7 +329,10 @@ impl<H: DataHandler> Server<H> {
             () = self.shutdown.cancelled() => return None,
         };
         self.refused.increment(1);
-        tracing::debug!(peer = %origin, %error, "connection refused");
+        static LIMIT: RateLimit = RateLimit::every_ms(10_000);
+        if let Some(held_back) = LIMIT.pass() {
+            tracing::warn!(peer = %origin, %error, held_back, "connection refused");
+        }
         None
     }
 

@@ -267,7 +267,7 @@ impl Closer {
                     self.tell(leading.term, id, nodes, &node_command::Command::Close(close));
                 }
                 Step::RemoveReplicas(nodes) => {
-                    let remove = DeleteReplica { container: id.get() };
+                    let remove = DeleteReplica { container: id.get(), not_after_ms: 0 };
                     self.tell(leading.term, id, nodes, &node_command::Command::DeleteReplica(remove));
                 }
                 Step::Delete => found.emptied.push(id),

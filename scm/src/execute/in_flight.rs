@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use ozone_common::id::{ContainerId, DatanodeId};
+use ozone_common::limits::CLOCK_SKEW_MS;
 use ozone_proto::scm::v1::ReplicaState;
 
 use crate::observe::nodes::Nodes;
@@ -12,8 +13,10 @@ use crate::plan::replication::Missing;
 
 /// What was asked and shows nowhere is asked again after so long.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(10);
-/// A replica that is to go counts for nothing for so long: a datanode with a slow disk may still carry it out. Then either it is gone, or the disk is out of use.
-const REMOVED_WITHIN: Duration = Duration::from_secs(60);
+/// A datanode begins no removal later than this after it was asked for, by its own clock.
+pub(super) const REMOVAL_LIFE_MS: u64 = 30_000;
+/// A replica that is to go counts for nothing for so long. Then either it is no longer reported, or it stays.
+const REMOVED_WITHIN: Duration = Duration::from_millis(REMOVAL_LIFE_MS + CLOCK_SKEW_MS);
 /// After so many failures in a row the pauses, each twice as long as the one before, grow no more: 10 minutes.
 const FAILURES_MAX: u32 = 6;
 /// LIMIT: copies on their way to or from one node, and their bytes: one more begins below both.

@@ -25,7 +25,7 @@ use ozone_proto::scm::v1::{DeleteReplica, ReplicaState, ReplicateContainer, node
 use tokio_util::sync::CancellationToken;
 
 use super::agenda::{Agenda, Looks};
-use super::in_flight::{Ask, InFlight};
+use super::in_flight::{Ask, InFlight, REMOVAL_LIFE_MS};
 use super::reconcile::catch_up;
 use super::survey::{Behind, Move, Moves, Reason, Report, Surroundings, Survey, Wanted, survey};
 use super::targets::Targets;
@@ -199,11 +199,12 @@ impl Replicator {
                 self.moved = (self.moved.0 + 1, self.moved.1 + moved.bytes);
             }
         }
+        let (asked, not_after_ms) = (self.scm.env.clock.boot(), self.scm.env.clock.now_ms() + REMOVAL_LIFE_MS);
         for (node, id) in std::mem::take(&mut survey.remove) {
-            let command = node_command::Command::DeleteReplica(DeleteReplica { container: id.get() });
+            let command = node_command::Command::DeleteReplica(DeleteReplica { container: id.get(), not_after_ms });
             if !self.in_flight.has(id, node) && self.scm.queues.send(node, leading.term, command) {
                 tracing::debug!(container_id = %id, datanode = %node, "a replica that is not needed is removed");
-                self.in_flight.add(id, node, Ask::Remove, now);
+                self.in_flight.add(id, node, Ask::Remove, asked);
             }
         }
         self.catch_up(leading, now, &survey.behind)?;
@@ -297,8 +298,9 @@ impl Replicator {
             targets.get(*node).is_some_and(|candidate| candidate.healthy) && !self.in_flight.has(id, *node)
         };
         let update = wanted.update.filter(is_idle);
-        // What differs may have to go first: not where only one copy is left that can be read.
-        let target = if wanted.sound > 1 { update.or(other) } else { other.or(update) };
+        // What differs may have to go first: not where only one copy is left that can be read, nor where there may be no room for another.
+        let has_room = update.and_then(|node| targets.get(node)).is_some_and(|node| self.can_take(node, wanted));
+        let target = if wanted.sound > 1 && has_room { update.or(other) } else { other.or(update) };
         // One after the other: each of them loses what it has first.
         let is_alone = || self.in_flight.makers(id).next().is_none();
         target.or_else(|| missing.renew.filter(|node| is_idle(node) && is_alone()))
@@ -348,6 +350,7 @@ impl Replicator {
             members,
             packed: matches!(container.replication.redundancy, Redundancy::EcPacked(_)),
             only_deletes: false,
+            bytes: wanted.used,
             media: Media::from(container.replication.media) as i32,
             // What is there goes first.
             partial: missing.partial || missing.renew == Some(target),
