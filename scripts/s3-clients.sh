@@ -8,7 +8,7 @@ set -uo pipefail
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 days=$root/integration-tests/clients/daily
 cache=${OZONE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/ozone}
-all=(s3cmd s3fs pyarrow duckdb obstore datafusion pyiceberg rclone s5cmd minio-go aws-sdk-js aws-sdk-java s3a aws-sdk-rust)
+all=(s3cmd s3fs pyarrow duckdb obstore datafusion pyiceberg rclone s5cmd minio-go aws-sdk-go aws-sdk-js aws-sdk-java s3a aws-sdk-rust)
 
 if [ -z "${OZONE_PROGRAM:-}" ]; then
     . "$root/scripts/env.sh"
@@ -47,6 +47,7 @@ install() {
         s3cmd | s3fs | pyarrow | duckdb | obstore | datafusion | pyiceberg | s5cmd) packages "$1" ;;
         rclone) command -v rclone || (. "$root/scripts/install.sh" && _ozone_packages rclone) ;;
         minio-go) place minio-go && go build -o day . ;;
+        aws-sdk-go) place go && go build -o day . ;;
         aws-sdk-js) place js && npm install --no-audit --no-fund --ignore-scripts ;;
         aws-sdk-java | s3a) place java && mvn -q -B -Dstyle.color=never compile ;;
         aws-sdk-rust) place rust && CARGO_TARGET_DIR=$cache/day-rust/target cargo build ;;
@@ -57,6 +58,7 @@ day() {
     local bin
     case $1 in
         minio-go) "$cache/day-minio-go/day" ;;
+        aws-sdk-go) "$cache/day-go/day" ;;
         aws-sdk-js) place js && node round.mjs ;;
         aws-sdk-java) place java && mvn -q -B -Dstyle.color=never exec:java -Dexec.args=sdk ;;
         s3a) place java && mvn -q -B -Dstyle.color=never exec:java -Dexec.args=s3a ;;
