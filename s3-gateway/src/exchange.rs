@@ -184,6 +184,7 @@ async fn serve<B: Backend>(
     }
     let op = route::find(&method, target.scope(), &query, headers.contains_key(&COPY_SOURCE))?;
     known.op = Some(op);
+    route::check_headers(&headers)?;
     strip_aws_chunked(&mut headers);
     let claims = Claims::read(&headers, passed.hash, passed.signer, op.checks_body())?;
     let body = Body::arriving(arriving, claims, gateway.config.body_timeout.duration(), gateway.md5.clone());

@@ -63,10 +63,8 @@ pub(crate) const STORAGE_CLASSES: [&str; 11] = [
 /// Reads headers and user metadata of an object to be.
 ///
 /// # Errors
-/// `MetadataTooLarge` over 2 KiB of user metadata, `InvalidStorageClass`, `InvalidArgument` for a header too long; `NotImplemented` for what would
-/// have to be kept with the object and cannot be.
+/// `MetadataTooLarge` over 2 KiB of user metadata, `InvalidStorageClass`, `InvalidArgument` for a header too long.
 pub(crate) fn from_headers(headers: &HeaderMap) -> S3Result<om::ObjectMeta> {
-    refuse_unserved(headers)?;
     let mut meta = om::ObjectMeta::default();
     for (name, _) in &STANDARD_HEADERS {
         let Some(text) = joined(headers, name) else { continue };
@@ -190,19 +188,6 @@ fn storage_class(headers: &HeaderMap) -> S3Result<Option<String>> {
         Some(class) => Err(S3Error::new(S3Code::InvalidStorageClass, "the storage class is not one of S3's")
             .detail("StorageClassRequested", class)),
     }
-}
-
-/// Refuses what a client may rely on and this server would drop.
-fn refuse_unserved(headers: &HeaderMap) -> S3Result<()> {
-    for name in headers.keys() {
-        let name = name.as_str();
-        let Some(rest) = name.strip_prefix("x-amz-") else { continue };
-        let unserved = rest == "website-redirect-location";
-        if unserved {
-            return Err(S3Error::not_implemented(format_args!("the header {name}")));
-        }
-    }
-    Ok(())
 }
 
 /// A header's values as one text. What is not UTF-8 is read as Latin-1, as HTTP once had it.
@@ -336,13 +321,12 @@ mod tests {
     }
 
     #[test]
-    fn limits_and_what_is_not_served() {
+    fn limits() {
         let of = |name: &str, value: &str| from_headers(&headers(&[(name, value.as_bytes())])).map_err(|e| e.code);
         assert!(of("x-amz-meta-k", &"v".repeat(USER_METADATA_MAX - 1)).is_ok());
         assert_eq!(of("x-amz-meta-k", &"v".repeat(USER_METADATA_MAX)).unwrap_err(), S3Code::MetadataTooLarge);
         assert_eq!(of("cache-control", &"v".repeat(STANDARD_HEADER_MAX + 1)).unwrap_err(), S3Code::InvalidArgument);
         assert_eq!(of("x-amz-storage-class", "TAPE").unwrap_err(), S3Code::InvalidStorageClass);
-        assert_eq!(of("x-amz-website-redirect-location", "x").unwrap_err(), S3Code::NotImplemented);
     }
 
     #[test]

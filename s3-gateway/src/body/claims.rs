@@ -7,6 +7,7 @@ use http::header::{self, HeaderName};
 
 use super::{Algorithm, Checksum, ChunkSigner, EMPTY_SHA256};
 use crate::error::{S3Code, S3Error, S3Result};
+use crate::route::check_header;
 
 pub(crate) static CONTENT_SHA256: HeaderName = HeaderName::from_static("x-amz-content-sha256");
 static CONTENT_MD5: HeaderName = HeaderName::from_static("content-md5");
@@ -95,6 +96,7 @@ impl Claims {
     ///
     /// # Errors
     /// `InvalidDigest`, `InvalidRequest`, `InvalidArgument`, `MissingContentLength`: what is malformed, missing or contradicts itself.
+    /// `NotImplemented` for a trailer that would not be verified.
     pub fn read(
         headers: &HeaderMap,
         hash: HashHeader,
@@ -184,6 +186,7 @@ fn announced(headers: &HeaderMap, trailers: &[String]) -> S3Result<Announced> {
         }
     }
     for name in trailers {
+        check_header(name)?;
         if let Some(algorithm) = Algorithm::from_header(name.as_bytes()) {
             count += 1;
             found = Announced::Trailer(algorithm);

@@ -100,6 +100,11 @@ impl<B: Backend> Gateway<B> {
         let (ctx, address) = (self.ctx(&request), request.bucket_address()?);
         if !document.is_empty() {
             let root = parse(&document, "CreateBucketConfiguration")?;
+            for name in ["Tags", "Location", "Bucket"] {
+                if root.child(name)?.is_some_and(|element| element.count() > 0) {
+                    return Err(S3Error::not_implemented(format_args!("CreateBucket with `{name}`")));
+                }
+            }
             let location = root.get("LocationConstraint")?.map(str::trim).unwrap_or_default();
             if !location.is_empty() && location != self.config.region {
                 return Err(S3Error::new(

@@ -59,6 +59,9 @@ async fn configurations_of_new_buckets() {
     fixture.send(put("two", &at(""))).await.ok();
     fixture.send(put("three", "<CreateBucketConfiguration/>")).await.ok();
     fixture.send(put("four", &at("eu-west-1"))).await.is(400, "InvalidLocationConstraint");
+    let tags = "<Tags><Tag><Key>a</Key><Value>b</Value></Tag></Tags>";
+    let tagged = format!("<CreateBucketConfiguration>{tags}</CreateBucketConfiguration>");
+    fixture.send(put("four", &tagged)).await.is(501, "NotImplemented");
     fixture.send(put("four", "<Other/>")).await.is(400, "MalformedXML");
     fixture
         .send(call("PUT", "/four").header("x-amz-acl", "public-read"))

@@ -13,7 +13,7 @@ use crate::body::{Body, Claims, ContentHash, Form, HashHeader, boundary};
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::Gateway;
 use crate::response::Response;
-use crate::route::{Op, Target, key_name, percent_encode};
+use crate::route::{Op, Target, check_headers, key_name, percent_encode};
 use crate::xml::plain_document;
 
 /// Fields that are headers of the object, besides those that begin with `x-amz-`.
@@ -76,6 +76,7 @@ fn headers_of(form: &Form, host: Option<HeaderValue>) -> S3Result<HeaderMap> {
     if let Some(host) = host {
         headers.insert(header::HOST, host);
     }
+    check_headers(&headers)?;
     Ok(headers)
 }
 

@@ -27,11 +27,6 @@ impl<B: Backend> Gateway<B> {
             return Err(S3Error::new(S3Code::InvalidRequest, "a key that ends in `/` cannot be renamed, nor given"));
         }
         let condition = |name: &str| required_text(headers, &format!("{SOURCE}-{name}"));
-        for name in ["if-modified-since", "if-unmodified-since"] {
-            if condition(name)?.is_some() {
-                return Err(S3Error::not_implemented(format_args!("the header {SOURCE}-{name}")));
-            }
-        }
         let if_from = write_conditions(condition("if-match")?, condition("if-none-match")?)
             .map_err(|_| S3Error::not_implemented(format_args!("the header {SOURCE}-if-none-match")))?;
         // Who renames an object reads it under one key and writes it under another, and the first is gone.

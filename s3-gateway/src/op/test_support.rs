@@ -218,6 +218,7 @@ impl Fixture {
         let query = Query::parse(query)?;
         let target = Target::parse(path, None)?;
         let op = route::find(&method, target.scope(), &query, headers.contains_key("x-amz-copy-source"))?;
+        route::check_headers(&headers)?;
         let length = body.iter().map(Bytes::len).sum::<usize>();
         if !headers.contains_key("transfer-encoding") {
             headers.entry("content-length").or_insert(HeaderValue::from(length));

@@ -1,9 +1,30 @@
 //! From path, host, query and method to the operation that is asked for.
 
 mod address;
+mod header;
 mod query;
 mod table;
 
 pub(crate) use address::{Target, bucket_of_host, key_name};
+pub(crate) use header::{check_header, check_headers};
 pub(crate) use query::{Query, is_plain, percent_decode, percent_encode};
 pub(crate) use table::{Op, find};
+
+/// docs/s3-compat.md has this table behind `<!-- mark -->`; `OZONE_KEEP=1` writes it there.
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the file is the repository's")]
+fn check_documented(mark: &str, table: &str) {
+    // Tests that write the file take turns.
+    static FILE: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+    let _turn = FILE.lock();
+    let begin = format!("<!-- {mark} -->\n");
+    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/s3-compat.md");
+    let text = std::fs::read_to_string(&path).unwrap();
+    let (before, rest) = text.split_once(begin.as_str()).unwrap();
+    let (there, after) = rest.split_once("\n\n").unwrap();
+    if std::env::var_os("OZONE_KEEP").is_some() {
+        std::fs::write(&path, format!("{before}{begin}{table}\n\n{after}")).unwrap();
+    } else {
+        assert!(there == table, "docs/s3-compat.md is behind the router: run this test with OZONE_KEEP=1");
+    }
+}

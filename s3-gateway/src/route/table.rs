@@ -360,6 +360,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+    use crate::route::check_documented;
 
     const VERBS: [(&str, Verb); 5] =
         [("GET", Verb::Get), ("HEAD", Verb::Head), ("PUT", Verb::Put), ("POST", Verb::Post), ("DELETE", Verb::Delete)];
@@ -405,15 +406,8 @@ mod tests {
         assert_eq!(served.len(), Op::ALL.len(), "every operation can be reached");
     }
 
-    /// docs/s3-compat.md has every row; `OZONE_KEEP=1` writes them there.
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "the file is the repository's")]
     fn the_documentation_lists_every_operation() {
-        const BEGIN: &str = "<!-- operations -->\n";
-        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/s3-compat.md");
-        let text = std::fs::read_to_string(&path).unwrap();
-        let (before, rest) = text.split_once(BEGIN).unwrap();
-        let (there, after) = rest.split_once("\n\n").unwrap();
         let mut table = "| request | operation | parameters |\n| --- | --- | --- |".to_owned();
         for Row { verb, scope, sub, copy, answer } in TABLE {
             let verb = VERBS.iter().find(|(_, other)| other == verb).unwrap().0;
@@ -430,11 +424,7 @@ mod tests {
             };
             table += &format!("\n| `{verb} {path}{sub}`{copy} | {name} | {parameters} |");
         }
-        if std::env::var_os("OZONE_KEEP").is_some() {
-            std::fs::write(&path, format!("{before}{BEGIN}{table}\n\n{after}")).unwrap();
-        } else {
-            assert!(there == table, "docs/s3-compat.md is behind the router: run this test with OZONE_KEEP=1");
-        }
+        check_documented("operations", &table);
     }
 
     #[test]
