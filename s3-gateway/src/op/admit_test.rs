@@ -181,6 +181,16 @@ fn state(fixture: &Fixture) -> String {
 }
 
 #[tokio::test]
+async fn rules_that_do_not_match_their_checksum_are_not_set() {
+    let (fixture, upload) = open().await;
+    let before = state(&fixture);
+    for op in [Op::PutBucketPolicy, Op::PutPublicAccessBlock, Op::PutBucketOwnershipControls] {
+        fixture.send(sample(op, &upload).0.header("x-amz-checksum-crc32", "AAAAAA==")).await.is(400, "BadDigest");
+    }
+    assert_eq!(state(&fixture), before);
+}
+
+#[tokio::test]
 async fn nobody_but_the_owner_does_anything_to_a_bucket_that_says_nothing() {
     for acls in [false, true] {
         let (fixture, upload) = match acls {

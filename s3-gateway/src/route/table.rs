@@ -50,44 +50,9 @@ operations! {
 
 impl Op {
     /// Whether it changes anything: the audit trail keeps that it was refused.
-    pub const fn changes(self) -> bool {
-        matches!(
-            self,
-            Self::CreateBucket
-                | Self::DeleteBucket
-                | Self::PutBucketCors
-                | Self::DeleteBucketCors
-                | Self::PutBucketLifecycleConfiguration
-                | Self::DeleteBucketLifecycle
-                | Self::PutObjectLockConfiguration
-                | Self::PutBucketNotificationConfiguration
-                | Self::PutBucketLogging
-                | Self::PutBucketWebsite
-                | Self::DeleteBucketWebsite
-                | Self::PutObjectRetention
-                | Self::PutObjectLegalHold
-                | Self::PutBucketEncryption
-                | Self::DeleteBucketEncryption
-                | Self::DeleteObjects
-                | Self::PutObject
-                | Self::PostObject
-                | Self::CopyObject
-                | Self::RenameObject
-                | Self::DeleteObject
-                | Self::CreateMultipartUpload
-                | Self::UploadPart
-                | Self::UploadPartCopy
-                | Self::CompleteMultipartUpload
-                | Self::AbortMultipartUpload
-                | Self::PutBucketAcl
-                | Self::PutObjectAcl
-                | Self::PutBucketPolicy
-                | Self::DeleteBucketPolicy
-                | Self::PutPublicAccessBlock
-                | Self::DeletePublicAccessBlock
-                | Self::PutBucketOwnershipControls
-                | Self::DeleteBucketOwnershipControls
-        )
+    pub fn changes(self) -> bool {
+        let is_own = |row: &Row| matches!(row.answer, Answer::Served(op, _) if op == self);
+        TABLE.iter().any(|row| is_own(row) && !matches!(row.verb, Verb::Get | Verb::Head))
     }
 
     /// Whether `x-amz-checksum-*` is about the body that comes with it; elsewhere it is about an object.
@@ -97,6 +62,11 @@ impl Op {
             Self::PutObject
                 | Self::UploadPart
                 | Self::DeleteObjects
+                | Self::PutBucketAcl
+                | Self::PutObjectAcl
+                | Self::PutBucketPolicy
+                | Self::PutPublicAccessBlock
+                | Self::PutBucketOwnershipControls
                 | Self::PutBucketCors
                 | Self::PutBucketLifecycleConfiguration
                 | Self::PutBucketEncryption
@@ -425,6 +395,16 @@ mod tests {
             table += &format!("\n| `{verb} {path}{sub}`{copy} | {name} | {parameters} |");
         }
         check_documented("operations", &table);
+    }
+
+    #[test]
+    fn all_but_reads_are_changes_and_all_that_is_put_is_checked() {
+        for op in Op::ALL {
+            let name = op.name();
+            let reads = ["Get", "Head", "List"].into_iter().any(|verb| name.starts_with(verb));
+            assert_eq!(op.changes(), !reads, "{name}");
+            assert!(op.checks_body() || !name.starts_with("Put"), "{name}");
+        }
     }
 
     #[test]
