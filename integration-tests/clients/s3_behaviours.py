@@ -13,11 +13,11 @@ import time
 import urllib.parse
 import zlib
 
-from botocore.exceptions import ClientError, MissingDependencyException
+from botocore.exceptions import MissingDependencyException
 
 from s3_checks import (
     BUCKET, ENDPOINT, OTHER, PART, REGION, Signed, b64, bytes_of, check, client, crc32, etag, expect, get,
-    in_parallel, keys, main, put, raw, refused, s3, same, signed_chunks, trailing,
+    in_parallel, keys, main, put, race, raw, refused, s3, same, signed_chunks, trailing,
 )
 
 
@@ -179,20 +179,16 @@ def conditions():
 
 @check
 def one_of_many_writers_wins():
-    for round in range(5):
-        outcomes = []
-        s3.delete_object(Bucket=BUCKET, Key=f"race-{round}")
-
-        def write(own, number):
-            try:
-                own.put_object(Bucket=BUCKET, Key=f"race-{round}", Body=b"%d" % number, IfNoneMatch="*")
-                outcomes.append(number)
-            except ClientError as error:
-                assert error.response["ResponseMetadata"]["HTTPStatusCode"] in (409, 412), error.response
-
-        in_parallel(8, write)
-        same(len(outcomes), 1, "winners")
-        same(get(f"race-{round}")["Body"].read(), b"%d" % outcomes[0])
+    for round in range(3):
+        key, condition = f"race-{round}", {"if-none-match": "*"}
+        s3.delete_object(Bucket=BUCKET, Key=key)
+        for turn in (b"makes", b"replaces"):
+            bodies = [b"%d %s" % (number, turn) for number in range(64)]
+            statuses = race([(Signed("PUT", f"/{BUCKET}/{key}", headers=condition), body) for body in bodies])
+            same([status for status in statuses if status not in (409, 412)], [200], "winners")
+            won = bodies[statuses.index(200)]
+            same(get(key)["Body"].read(), won)
+            condition = {"if-match": etag(won)}
 
 
 @check
@@ -416,6 +412,23 @@ def multipart():
     same([(found["Key"], found["UploadId"]) for found in uploads], [("mp2", upload)])
     s3.abort_multipart_upload(Bucket=BUCKET, Key="mp2", UploadId=upload)
     refused(404, "NoSuchUpload", "list_parts", Bucket=BUCKET, Key="mp2", UploadId=upload)
+
+
+@check
+def an_upload_is_completed_or_aborted_never_both():
+    for round in range(10):
+        key, data = f"torn-{round}", bytes_of(100_000, round)
+        upload = begin(key)
+        tag = part(key, upload, 1, data)["ETag"]
+        parts = f"<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{tag}</ETag></Part></CompleteMultipartUpload>"
+        complete, abort = (Signed(method, f"/{BUCKET}/{key}", f"uploadId={upload}") for method in ("POST", "DELETE"))
+        statuses = race([(complete, parts.encode()), (abort, b"")])
+        if statuses[1] == 204:
+            refused(404, "NoSuchKey", "get_object", Bucket=BUCKET, Key=key)
+        else:
+            same((statuses, get(key)["Body"].read() == data), ([200, 404], True))
+        refused(404, "NoSuchUpload", "list_parts", Bucket=BUCKET, Key=key, UploadId=upload)
+        s3.delete_object(Bucket=BUCKET, Key=key)
 
 
 @check

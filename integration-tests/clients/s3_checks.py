@@ -13,6 +13,7 @@ import os
 import random
 import re
 import sys
+import threading
 import time
 import traceback
 import urllib.parse
@@ -163,6 +164,18 @@ class Signed:
 
 def raw(method, path, query="", headers=None, body=b"", **how):
     return Signed(method, path, query, headers, **how).send(body)
+
+
+def race(requests):
+    """Sends signed requests, each with its body, all at once; their statuses."""
+    start = threading.Barrier(len(requests))
+
+    def send(request, body):
+        start.wait()
+        return request.send(body)[0]
+
+    with concurrent.futures.ThreadPoolExecutor(len(requests)) as pool:
+        return list(pool.map(send, *zip(*requests)))
 
 
 def expect(answer, status, code=""):

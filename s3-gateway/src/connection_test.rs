@@ -190,7 +190,7 @@ impl Client {
         }
     }
 
-    async fn answer_to(&mut self, head_only: bool) -> Option<Answer> {
+    pub async fn answer_to(&mut self, head_only: bool) -> Option<Answer> {
         let head = self.head().await?;
         let mut answer = Answer { status: head[9..12].parse().unwrap(), head, body: Vec::new() };
         let length = answer.header("content-length").map_or(0, |length| length.parse().unwrap());

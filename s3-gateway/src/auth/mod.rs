@@ -4,6 +4,8 @@
 //! exist; is everything signed that must be; is it right. Each has S3's own answer.
 
 mod account;
+#[cfg(test)]
+mod forgery_test;
 mod form;
 #[cfg(test)]
 mod gate_test;

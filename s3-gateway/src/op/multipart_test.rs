@@ -369,3 +369,15 @@ async fn pages_of_parts_and_uploads() {
     assert_eq!(by_folder.all(root, "Prefix"), ["", "a/"]);
     assert_eq!(by_folder.one(root, "NextKeyMarker"), "b");
 }
+
+#[tokio::test]
+async fn a_list_may_name_ten_thousand_parts() {
+    let fixture = Fixture::new().await;
+    let upload = create(&fixture, "k", &[]).await;
+    let tag = "0".repeat(32);
+    let most: Vec<(u32, &str)> = (1..=10_000).map(|number| (number, tag.as_str())).collect();
+    // It is read, and only then found to name what was never sent.
+    complete(&fixture, "k", &upload, &list(&most), &[]).await.is(400, "InvalidPart");
+    let million = format!("<CompleteMultipartUpload>{}</CompleteMultipartUpload>", "<Part/>".repeat(1_000_000));
+    complete(&fixture, "k", &upload, &million, &[]).await.is(400, "MalformedXML");
+}

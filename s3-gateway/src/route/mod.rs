@@ -8,6 +8,8 @@ mod table;
 pub(crate) use address::{Target, bucket_of_host, key_name};
 pub(crate) use header::{check_header, check_headers};
 pub(crate) use query::{Query, is_plain, percent_decode, percent_encode};
+#[cfg(test)]
+pub(crate) use table::every_request;
 pub(crate) use table::{Op, find};
 
 /// docs/s3-compat.md has this table behind `<!-- mark -->`; `OZONE_KEEP=1` writes it there.

@@ -326,14 +326,29 @@ fn clip(name: &[u8]) -> String {
 }
 
 #[cfg(test)]
+const VERBS: [(&str, Verb); 5] =
+    [("GET", Verb::Get), ("HEAD", Verb::Head), ("PUT", Verb::Put), ("POST", Verb::Post), ("DELETE", Verb::Delete)];
+
+/// A request for each row, about `/bucket/k`: method, target, and whether it names the source of a copy.
+#[cfg(test)]
+pub(crate) fn every_request() -> impl Iterator<Item = (&'static str, String, bool)> {
+    TABLE.iter().map(|row| {
+        let method = VERBS.iter().find(|(_, verb)| *verb == row.verb).unwrap().0;
+        let path = match row.scope {
+            Scope::Service => "/",
+            Scope::Bucket => "/bucket",
+            Scope::Object => "/bucket/k",
+        };
+        (method, if row.sub.is_empty() { path.to_owned() } else { format!("{path}?{}", row.sub) }, row.copy)
+    })
+}
+
+#[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
     use crate::route::check_documented;
-
-    const VERBS: [(&str, Verb); 5] =
-        [("GET", Verb::Get), ("HEAD", Verb::Head), ("PUT", Verb::Put), ("POST", Verb::Post), ("DELETE", Verb::Delete)];
 
     fn ask(method: &str, scope: Scope, query: &str, copy: bool) -> Result<Op, (S3Code, String)> {
         let method = Method::from_bytes(method.as_bytes()).unwrap();

@@ -1,0 +1,73 @@
+//! Every row of the router in every form of signature, over the wire, by somebody who has the owner's access key but not the secret.
+//! Browser forms have one operation, and their forgeries are tested beside it.
+
+use super::test_signer::{ACCESS_KEY, DATE, NOW_MS, SCOPE, authorization, sha256};
+use crate::connection_test::{Call, Server, call};
+use crate::route::every_request;
+
+const MISMATCH: &[&str] = &["SignatureDoesNotMatch"];
+const DENIED: &[&str] = &["AccessDenied"];
+const AMBIGUOUS: &[&str] = &["InvalidArgument"];
+/// Version 2 refuses parameters that it does not sign before it looks at the signature.
+const MISMATCH_OR_DENIED: &[&str] = &["SignatureDoesNotMatch", "AccessDenied"];
+
+/// Forgeries of a request, each with the status and the codes that it may get.
+fn forgeries(plain: &Call) -> [(Call, u16, &'static [&'static str]); 7] {
+    let (signed, signature) = plain.signature();
+    let guess = "0".repeat(64);
+    let (right, wrong) = (authorization(&signed, &signature), authorization(&signed, &guess));
+    let url_4 = format!(
+        "X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={ACCESS_KEY}/{SCOPE}&X-Amz-Date={DATE}&X-Amz-Expires=60\
+         &X-Amz-SignedHeaders={}&X-Amz-Signature={guess}",
+        signed.replace(';', "%3B")
+    );
+    let url_2 = format!("AWSAccessKeyId={ACCESS_KEY}&Expires={}&Signature={}%3D", NOW_MS / 1000 + 60, "A".repeat(27));
+    let join = if plain.uri.contains('?') { '&' } else { '?' };
+    let with = |query: &str| Call { uri: format!("{}{join}{query}", plain.uri), ..plain.clone() };
+    [
+        (plain.clone().header("authorization", &wrong), 403, MISMATCH),
+        (with(&url_4), 403, MISMATCH),
+        // Version 2 has no signed chunks.
+        (with(&url_2).header("x-amz-content-sha256", "UNSIGNED-PAYLOAD"), 403, MISMATCH_OR_DENIED),
+        // A request that was overheard, with something added.
+        (plain.clone().header("authorization", &right).header("x-amz-acl", "public-read"), 403, DENIED),
+        (with("versionId=null").header("authorization", &right), 403, MISMATCH),
+        (with(&url_4).header("authorization", &right), 400, AMBIGUOUS),
+        (with(&url_2).header("authorization", &right), 400, AMBIGUOUS),
+    ]
+}
+
+async fn check(server: &Server, forged: &Call, status: u16, codes: &[&str]) {
+    let lines: Vec<String> = forged.headers.iter().map(|(name, value)| format!("{name}: {value}")).collect();
+    let head = format!("{} {} HTTP/1.1\r\n{}\r\n\r\n", forged.method, forged.uri, lines.join("\r\n"));
+    let mut client = server.connect().await;
+    client.send(head.as_bytes()).await;
+    let head_only = forged.method == "HEAD";
+    let answer = client.answer_to(head_only).await.expect("an answer");
+    assert_eq!(answer.status, status, "{head}{}", answer.text());
+    let is_told = codes.iter().any(|code| answer.text().contains(&format!("<Code>{code}</Code>")));
+    assert!(head_only || is_told, "{head}{}", answer.text());
+}
+
+#[tokio::test]
+async fn no_operation_takes_a_forgery_of_any_form() {
+    let server = Server::start(|_| ()).await;
+    let empty = sha256(b"");
+    for (method, target, copies) in every_request() {
+        for payload in [
+            empty.as_str(),
+            "UNSIGNED-PAYLOAD",
+            "STREAMING-UNSIGNED-PAYLOAD-TRAILER",
+            "STREAMING-AWS4-HMAC-SHA256-PAYLOAD",
+            "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER",
+        ] {
+            let plain = call(method, &target).header("x-amz-content-sha256", payload);
+            let plain = if copies { plain.header("x-amz-copy-source", "bucket/other") } else { plain };
+            for (forged, status, codes) in forgeries(&plain) {
+                check(&server, &forged, status, codes).await;
+            }
+        }
+    }
+    assert!(!server.has("k"));
+    server.stop().await;
+}
