@@ -36,6 +36,11 @@ def body(key, **arguments):
     return s3.get_object(Bucket=BUCKET, Key=key, **arguments)["Body"].read()
 
 
+def usage():
+    headers = s3.head_bucket(Bucket=BUCKET)["ResponseMetadata"]["HTTPHeaders"]
+    return int(headers["x-ozone-object-count"]), int(headers["x-ozone-bytes-used"])
+
+
 def buckets():
     s3.create_bucket(Bucket=BUCKET)
     assert s3.head_bucket(Bucket=BUCKET)["ResponseMetadata"]["HTTPStatusCode"] == 200
@@ -45,9 +50,11 @@ def buckets():
     refused("NoSuchBucket", 404, "list_objects_v2", Bucket="not-there")
     refused("NoSuchBucket", 404, "put_object", Bucket="not-there", Key="x", Body=b"x")
     refused("NoSuchBucket", 404, "delete_bucket", Bucket="not-there")
-    s3.put_object(Bucket=BUCKET, Key="x", Body=b"x")
+    s3.put_object(Bucket=BUCKET, Key="x", Body=b"xyz")
+    assert usage() == (1, 3)
     refused("BucketNotEmpty", 409, "delete_bucket", Bucket=BUCKET)
     s3.delete_object(Bucket=BUCKET, Key="x")
+    assert usage() == (0, 0)
 
 
 def objects():

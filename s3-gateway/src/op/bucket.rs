@@ -26,6 +26,8 @@ const CONFIGURATION_MAX: usize = 64 << 10;
 /// LIMIT: buckets of one answer (S3).
 const BUCKETS_MAX: u32 = 10_000;
 static BUCKET_REGION: HeaderName = HeaderName::from_static("x-amz-bucket-region");
+static OBJECT_COUNT: HeaderName = HeaderName::from_static("x-ozone-object-count");
+static BYTES_USED: HeaderName = HeaderName::from_static("x-ozone-bytes-used");
 
 impl<B: Backend> Gateway<B> {
     /// The user's buckets.
@@ -178,11 +180,14 @@ impl<B: Backend> Gateway<B> {
         Ok(settings)
     }
 
-    /// Whether a bucket is there.
+    /// Whether a bucket is there, and how much it holds.
     pub(super) async fn head_bucket(&self, request: Request) -> S3Result<Response> {
         let info = om::InfoBucket { address: Some(request.bucket_address()?) };
-        self.client.info_bucket(&self.ctx(&request), info).await?;
-        Response::ok().text(BUCKET_REGION.clone(), &self.config.region)
+        let bucket = self.client.info_bucket(&self.ctx(&request), info).await?;
+        Response::ok()
+            .number(OBJECT_COUNT.clone(), bucket.key_count)
+            .number(BYTES_USED.clone(), bucket.used_bytes)
+            .text(BUCKET_REGION.clone(), &self.config.region)
     }
 
     /// Deletes an empty bucket.

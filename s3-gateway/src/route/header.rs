@@ -34,6 +34,7 @@ const SERVED: &[Row] = &[
     (&["x-amz-server-side-encryption", "x-amz-server-side-encryption-aws-kms-key-id", "x-amz-server-side-encryption-context"], "[encryption](#encryption)"),
     (&["x-amz-server-side-encryption-customer-algorithm", "x-amz-server-side-encryption-customer-key", "x-amz-server-side-encryption-customer-key-md5"], "SSE-C"),
     (&["x-amz-copy-source-server-side-encryption-customer-algorithm", "x-amz-copy-source-server-side-encryption-customer-key", "x-amz-copy-source-server-side-encryption-customer-key-md5"], "SSE-C of a copy's source"),
+    (&["x-ozone-object-count", "x-ozone-bytes-used"], "ours, on HeadBucket: a bucket's objects, and their bytes before replication"),
     (&["origin", "access-control-*", "vary"], "CORS"),
     (&["etag", "last-modified", "x-amz-version-id", "x-amz-delete-marker", "x-amz-tagging-count"], "answers about objects"),
     (&["x-amz-expiration", "x-amz-abort-date", "x-amz-abort-rule-id"], "answers about life cycles"),
