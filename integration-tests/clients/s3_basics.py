@@ -69,7 +69,7 @@ def objects():
     metadata = {"colour": "blue", "path": "a/b c"}
     headers = {
         "ContentType": "text/x-test", "CacheControl": "max-age=7", "ContentDisposition": "attachment", "ContentEncoding": "zstd",
-        "ContentLanguage": "fi",
+        "ContentLanguage": "fi", "WebsiteRedirectLocation": "/elsewhere",
     }
     s3.put_object(Bucket=BUCKET, Key="o", Body=b"0123456789", Metadata=metadata, **headers)
     head = s3.head_object(Bucket=BUCKET, Key="o")

@@ -512,7 +512,7 @@ def what_is_not_served_says_so():
         ("PATCH", f"/{BUCKET}/ranges", "", 501, "NotImplemented"),
     ):
         expect(raw(method, path, query), status, code)
-    for header in ("x-amz-website-redirect-location", "x-amz-checksum-sha512", "x-amz-object-lock-event-hold"):
+    for header in ("x-amz-checksum-sha512", "x-amz-object-lock-event-hold"):
         expect(raw("PUT", f"/{BUCKET}/trace", headers={header: "x"}), 501, "NotImplemented")
     expect(trailing("trace", b"x", "x-amz-checksum-sha512", b"x-amz-checksum-sha512:AAAA\r\n"), 501, "NotImplemented")
     assert "trace" not in keys()

@@ -68,6 +68,7 @@ s3_codes! {
     InvalidPartOrder 400;
     InvalidPolicyDocument 400;
     InvalidRange 416;
+    InvalidRedirectLocation 400;
     InvalidRequest 400;
     InvalidRetentionPeriod 400;
     InvalidStorageClass 400;

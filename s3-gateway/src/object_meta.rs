@@ -19,6 +19,12 @@ use crate::time::{iso_8601, parse_iso_8601};
 const USER_PREFIX: &str = "x-amz-meta-";
 /// The header of the storage class.
 pub(crate) const STORAGE_CLASS: &str = "x-amz-storage-class";
+/// The header of where a website sends browsers that ask for the object.
+pub(crate) const REDIRECT: &str = "x-amz-website-redirect-location";
+/// LIMIT: bytes of it (S3).
+const REDIRECT_MAX: usize = 2 << 10;
+/// Kept with an object, but not passed on to its copies.
+pub(crate) const NOT_COPIED: [&str; 2] = [STORAGE_CLASS, REDIRECT];
 /// The header of tags.
 pub(crate) const TAGGING: &str = "x-amz-tagging";
 /// The class of every object that names none.
@@ -63,7 +69,7 @@ pub(crate) const STORAGE_CLASSES: [&str; 11] = [
 /// Reads headers and user metadata of an object to be.
 ///
 /// # Errors
-/// `MetadataTooLarge` over 2 KiB of user metadata, `InvalidStorageClass`, `InvalidArgument` for a header too long.
+/// `MetadataTooLarge` over 2 KiB of user metadata, `InvalidStorageClass`, `InvalidRedirectLocation`, `InvalidArgument` for a header too long.
 pub(crate) fn from_headers(headers: &HeaderMap) -> S3Result<om::ObjectMeta> {
     let mut meta = om::ObjectMeta::default();
     for (name, _) in &STANDARD_HEADERS {
@@ -78,6 +84,9 @@ pub(crate) fn from_headers(headers: &HeaderMap) -> S3Result<om::ObjectMeta> {
     }
     if let Some(class) = storage_class(headers)? {
         meta.headers.insert(STORAGE_CLASS.to_owned(), class);
+    }
+    if let Some(location) = redirect(headers)? {
+        meta.headers.insert(REDIRECT.to_owned(), location);
     }
     meta.tags = tags(headers)?;
     meta.lock = lock(headers)?;
@@ -190,6 +199,20 @@ fn storage_class(headers: &HeaderMap) -> S3Result<Option<String>> {
     }
 }
 
+/// Where a request wants browsers sent: to a path of the site, or to a URL.
+fn redirect(headers: &HeaderMap) -> S3Result<Option<String>> {
+    let location = joined(headers, &HeaderName::from_static(REDIRECT));
+    let Some(location) = location.filter(|text| !text.is_empty()) else { return Ok(None) };
+    if location.len() > REDIRECT_MAX
+        || !["/", "http://", "https://"].into_iter().any(|start| location.starts_with(start))
+    {
+        let message =
+            format!("a redirect begins with `/`, `http://` or `https://`, and has at most {REDIRECT_MAX} bytes");
+        return Err(S3Error::new(S3Code::InvalidRedirectLocation, message));
+    }
+    Ok(Some(location))
+}
+
 /// A header's values as one text. What is not UTF-8 is read as Latin-1, as HTTP once had it.
 fn joined(headers: &HeaderMap, name: &HeaderName) -> Option<String> {
     let mut text: Option<String> = None;
@@ -229,8 +252,10 @@ pub(crate) fn to_headers<'q>(
         }
     }
     let Some(meta) = meta else { return Ok(()) };
-    if let Some(class) = meta.headers.get(STORAGE_CLASS) {
-        insert(out, HeaderName::from_static(STORAGE_CLASS), class);
+    for name in [STORAGE_CLASS, REDIRECT] {
+        if let Some(text) = meta.headers.get(name) {
+            insert(out, HeaderName::from_static(name), text);
+        }
     }
     if let Some(lock) = &meta.lock {
         if lock.mode != 0 {
@@ -327,6 +352,10 @@ mod tests {
         assert_eq!(of("x-amz-meta-k", &"v".repeat(USER_METADATA_MAX)).unwrap_err(), S3Code::MetadataTooLarge);
         assert_eq!(of("cache-control", &"v".repeat(STANDARD_HEADER_MAX + 1)).unwrap_err(), S3Code::InvalidArgument);
         assert_eq!(of("x-amz-storage-class", "TAPE").unwrap_err(), S3Code::InvalidStorageClass);
+        assert!(of(REDIRECT, &"/".repeat(REDIRECT_MAX)).is_ok());
+        for location in ["/".repeat(REDIRECT_MAX + 1).as_str(), "page", "javascript:x"] {
+            assert_eq!(of(REDIRECT, location).unwrap_err(), S3Code::InvalidRedirectLocation);
+        }
     }
 
     #[test]

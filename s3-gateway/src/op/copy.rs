@@ -190,7 +190,7 @@ impl<B: Backend> Gateway<B> {
         let to_itself =
             found.source.bucket == place.bucket && found.source.key == place.key && found.source.version.is_empty();
         let changes = directive == Directive::Replace
-            || request.headers.contains_key(object_meta::STORAGE_CLASS)
+            || object_meta::NOT_COPIED.into_iter().any(|name| request.headers.contains_key(name))
             || writing(&request.headers)?.is_some();
         if to_itself && !changes {
             return Err(S3Error::new(
@@ -210,9 +210,11 @@ impl<B: Backend> Gateway<B> {
             Directive::Replace => own_meta,
             Directive::Copy => {
                 let mut headers = source_meta.headers;
-                headers.remove(object_meta::STORAGE_CLASS);
-                if let Some(class) = own_meta.headers.get(object_meta::STORAGE_CLASS) {
-                    headers.insert(object_meta::STORAGE_CLASS.to_owned(), class.clone());
+                for name in object_meta::NOT_COPIED {
+                    headers.remove(name);
+                    if let Some(text) = own_meta.headers.get(name) {
+                        headers.insert(name.to_owned(), text.clone());
+                    }
                 }
                 om::ObjectMeta { headers, user: source_meta.user, lock: own_meta.lock, ..Default::default() }
             }

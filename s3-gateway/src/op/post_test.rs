@@ -98,7 +98,7 @@ async fn a_form_without_a_policy_is_nobodys() {
     let etag = "%229dd4e461268c8034f5c8564e155c67a6%22";
     let expected = format!("http://h/page?a=b&bucket=bucket&key=k&etag={etag}");
     assert_eq!((made.status, made.header("location")), (303, Some(&*expected)));
-    post(&fixture, &[("key", "k"), ("x-amz-website-redirect-location", "/x")], "x").await.is(501, "NotImplemented");
+    post(&fixture, &[("key", "k"), ("x-amz-object-lock-event-hold", "ON")], "x").await.is(501, "NotImplemented");
     // Who is known already sends no form.
     let form = call("POST", "/bucket").header("content-type", "multipart/form-data; boundary=X");
     fixture.send(form).await.is(400, "InvalidRequest");

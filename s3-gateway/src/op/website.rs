@@ -15,6 +15,7 @@ use crate::body::Body;
 use crate::connection::Peer;
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::Gateway;
+use crate::object_meta::REDIRECT;
 use crate::response::Response;
 use crate::route::{Op, Query, Target, percent_encode};
 use crate::xml::{Element, Writer, document, parse};
@@ -225,6 +226,12 @@ fn send_to(code: StatusCode, to: &Redirect, key: &str, asked: &Asked<'_>) -> S3R
     Response::new(code).text(header::LOCATION, &url)
 }
 
+/// The answer in place of a page whose object says that it is elsewhere.
+fn moved(page: &Response) -> Option<Response> {
+    let location = page.headers.get(REDIRECT)?.clone();
+    Some(Response::new(StatusCode::MOVED_PERMANENTLY).header(header::LOCATION, location))
+}
+
 /// What a browser asks for.
 pub(crate) struct Asked<'a> {
     /// How it came: `http` or `https`.
@@ -254,7 +261,7 @@ where
     let is_directory = asked.path.is_empty() || asked.path.ends_with('/');
     let key = if is_directory { format!("{}{}", asked.path, site.index) } else { asked.path.to_owned() };
     let error = match fetch(key).await {
-        Ok(page) => return Ok(page),
+        Ok(page) => return Ok(moved(&page).unwrap_or(page)),
         Err(error) if error.code.status().is_server_error() => return Err(error),
         Err(error) => error,
     };
@@ -410,6 +417,30 @@ mod tests {
             ),
         ] {
             fixture.send(call("PUT", "/bucket?website").body(site(&text))).await.is(400, code);
+        }
+    }
+
+    #[tokio::test]
+    async fn an_object_sends_browsers_elsewhere_and_its_copy_does_not() {
+        let fixture = Fixture::with(|config| config.block_public_access = false).await;
+        let public = r#"{"Statement": {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::bucket/*"}}"#;
+        fixture.send(call("PUT", "/bucket?policy").body(public)).await.is(204, "");
+        fixture.send(call("PUT", "/bucket?website").body(site(INDEX))).await.ok();
+        fixture.send(call("PUT", "/bucket/old").header(REDIRECT, "/new").body("x")).await.ok();
+        let copy = |from: &str, to: &str| call("PUT", to).header("x-amz-copy-source", from);
+        fixture.send(copy("/bucket/old", "/bucket/copy")).await.ok();
+        fixture.put("away", "x").await;
+        fixture.send(copy("/bucket/away", "/bucket/away").header(REDIRECT, "https://example.com/")).await.ok();
+        let peer = Peer { client: std::net::Ipv4Addr::LOCALHOST.into(), secure: false };
+        let (id, headers) = (Arc::<str>::from("ID"), HeaderMap::new());
+        for (key, status, to) in
+            [("old", 301, Some("/new")), ("copy", 200, None), ("away", 301, Some("https://example.com/"))]
+        {
+            assert_eq!(fixture.get(key).await.ok().header(REDIRECT), to, "{key}");
+            let path = format!("/{key}");
+            let page = browse(&fixture.gateway, &id, &Method::GET, peer, ("bucket", "site"), &path, &headers).await;
+            let location = page.headers.get(header::LOCATION).map(|url| url.to_str().unwrap());
+            assert_eq!((page.status.as_u16(), location), (status, to), "{key}");
         }
     }
 

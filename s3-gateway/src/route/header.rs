@@ -35,6 +35,7 @@ const SERVED: &[Row] = &[
     (&["x-amz-server-side-encryption-customer-algorithm", "x-amz-server-side-encryption-customer-key", "x-amz-server-side-encryption-customer-key-md5"], "SSE-C"),
     (&["x-amz-copy-source-server-side-encryption-customer-algorithm", "x-amz-copy-source-server-side-encryption-customer-key", "x-amz-copy-source-server-side-encryption-customer-key-md5"], "SSE-C of a copy's source"),
     (&["x-ozone-object-count", "x-ozone-bytes-used"], "ours, on HeadBucket: a bucket's objects, and their bytes before replication"),
+    (&["x-amz-website-redirect-location"], "kept with the object, not with its copies; a website answers 301"),
     (&["origin", "access-control-*", "vary"], "CORS"),
     (&["etag", "last-modified", "x-amz-version-id", "x-amz-delete-marker", "x-amz-tagging-count"], "answers about objects"),
     (&["x-amz-expiration", "x-amz-abort-date", "x-amz-abort-rule-id"], "answers about life cycles"),
@@ -47,7 +48,6 @@ const REFUSED: &[Row] = &[
     (&["x-amz-checksum-md5", "x-amz-checksum-sha512", "x-amz-checksum-xxhash3", "x-amz-checksum-xxhash64", "x-amz-checksum-xxhash128"], "as trailers too"),
     (&["x-amz-if-match-initiated-time", "x-amz-rename-source-if-modified-since", "x-amz-rename-source-if-unmodified-since"], "conditions of aborts and renames by time"),
     (&["x-amz-object-lock-event-hold", "x-amz-object-lock-event-hold-duration-days", "x-amz-object-lock-event-hold-duration-years"], "holds until an event"),
-    (&["x-amz-website-redirect-location"], "a website's redirect rules are served"),
     (&["x-amz-create-session-mode", "x-amz-s3session-token", "x-amz-object-if-match"], "of operations that are not served"),
 ];
 
