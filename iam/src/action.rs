@@ -24,7 +24,7 @@ macro_rules! actions {
 }
 
 actions! {
-    ListAllMyBuckets CreateBucket DeleteBucket
+    ListAllMyBuckets CreateBucket DeleteBucket TagResource
     ListBucket ListBucketVersions ListBucketMultipartUploads GetBucketLocation
     GetBucketVersioning PutBucketVersioning GetBucketAcl PutBucketAcl GetBucketTagging PutBucketTagging
     GetBucketPolicy PutBucketPolicy DeleteBucketPolicy GetBucketPolicyStatus
@@ -123,7 +123,6 @@ const ELSEWHERE: &[&str] = &[
     "PutStorageLensConfiguration",
     "PutStorageLensConfigurationTagging",
     "SubmitMultiRegionAccessPointRoutes",
-    "TagResource",
     "UntagResource",
     "UpdateAccessGrantsLocation",
     "UpdateBucketMetadataInventoryTableConfiguration",

@@ -46,6 +46,10 @@ def buckets():
     assert s3.head_bucket(Bucket=BUCKET)["ResponseMetadata"]["HTTPStatusCode"] == 200
     assert BUCKET in [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]]
     assert s3.get_bucket_location(Bucket=BUCKET)["LocationConstraint"] is None  # us-east-1
+    tags = [{"Key": "team", "Value": "blue"}]
+    s3.create_bucket(Bucket="tagged", CreateBucketConfiguration={"Tags": tags})
+    assert s3.get_bucket_tagging(Bucket="tagged")["TagSet"] == tags
+    s3.delete_bucket(Bucket="tagged")
     refused("404", 404, "head_bucket", Bucket="not-there")
     refused("NoSuchBucket", 404, "list_objects_v2", Bucket="not-there")
     refused("NoSuchBucket", 404, "put_object", Bucket="not-there", Key="x", Body=b"x")

@@ -225,6 +225,7 @@ fn bucket(world: &mut World, name: &str, layout: Layout) -> Address {
         create_volume: true,
         members: 1,
         settings: Vec::new(),
+        tags: Vec::new(),
     }));
     address
 }

@@ -88,6 +88,7 @@ async fn make_bucket(config: &Config, secret: &ClusterSecret, env: &Env, address
         create_volume: true,
         members: 1,
         settings: Vec::new(),
+        tags: Vec::new(),
     });
     let made = member.group.propose_internal(create.into()).await;
     stopped.cancel();

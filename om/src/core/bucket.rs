@@ -59,6 +59,7 @@ pub(super) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, Stop>
         layout: create.layout as u32,
         versioning: if create.lock.is_some() { Versioning::Enabled as u32 } else { 0 },
         lock: create.lock,
+        tags: create.tags.clone(),
         quota_bytes: create.quota.bytes,
         quota_names: create.quota.names,
         acl: acl::of_new_bucket(&volume_row, create.source.is_some()),

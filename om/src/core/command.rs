@@ -564,6 +564,8 @@ pub struct CreateBucket {
     pub members: u32,
     /// Settings that it has from the start.
     pub settings: Vec<(SettingKind, Bytes)>,
+    /// Its tags, sorted by name.
+    pub tags: Vec<Pair>,
 }
 
 /// See [`Command::AcquireGrant`].

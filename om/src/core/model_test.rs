@@ -344,6 +344,7 @@ impl Test {
             create_volume,
             members: 1,
             settings: Vec::new(),
+            tags: Vec::new(),
         }));
         if self.expect("create bucket", &outcome, want) {
             self.model.volumes.insert(at.0.clone());

@@ -167,6 +167,7 @@ pub(super) fn bucket(address: Address, owner: &str, layout: Layout) -> CreateBuc
         create_volume: true,
         members: 1,
         settings: Vec::new(),
+        tags: Vec::new(),
     }
 }
 

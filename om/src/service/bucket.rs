@@ -86,6 +86,7 @@ impl<L: Log> Om<L> {
             create_volume: request.create_volume && may_make,
             members: self.members(),
             settings: request.settings.into_iter().map(super::setting::first).collect::<Result<_, _>>()?,
+            tags: convert::tags(request.tags, BUCKET_TAGS_MAX)?,
         };
         self.change(context, Command::CreateBucket(create)).await
     }

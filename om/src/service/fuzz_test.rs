@@ -57,6 +57,7 @@ fn samples() -> Vec<Op> {
             quota_names: 9,
             lock: Some(om::BucketLock { mode: 1, days: 1, years: 0 }),
             settings: vec![om::Setting { kind: 1, document: Some("\x0a\x00".into()) }],
+            tags: Default::default(),
         }),
         Op::InfoBucket(om::InfoBucket { address: address() }),
         Op::ListBuckets(om::ListBuckets { volume, prefix: "p".into(), limit: 10, ..Default::default() }),

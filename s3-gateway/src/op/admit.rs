@@ -202,6 +202,18 @@ impl<B: Backend> Gateway<B> {
         self.decide(request, &bucket, action, &resource(&bucket.name, &place.key), beside).map(|_| ())
     }
 
+    /// Judges an action on all buckets, or on one that is to be.
+    ///
+    /// # Errors
+    /// `AccessDenied`.
+    pub(super) fn decide_without_bucket(&self, request: &Request, action: Action) -> S3Result<()> {
+        let name = request.target.bucket().map_or("", |bucket| bucket.as_str());
+        if !self.judge(request, None, action, name.as_bytes(), Beside::default()).is_allowed() {
+            return Err(refused(request, action));
+        }
+        Ok(())
+    }
+
     /// Lets a request go on, or not. What only shows with its object or in its body is left to the operation, which cannot do without asking.
     ///
     /// # Errors
@@ -210,10 +222,7 @@ impl<B: Backend> Gateway<B> {
         let action = super::action(request);
         if matches!(request.op, Op::ListBuckets | Op::CreateBucket) {
             // To have buckets, one has to be somebody. Whether in this volume is for its list to say.
-            let name = request.target.bucket().map_or("", |bucket| bucket.as_str());
-            if !self.judge(request, None, action, name.as_bytes(), Beside::default()).is_allowed() {
-                return Err(refused(request, action));
-            }
+            self.decide_without_bucket(request, action)?;
             request.admission = Admission::ByLists;
             return Ok(());
         }

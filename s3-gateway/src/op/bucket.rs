@@ -1,18 +1,21 @@
 //! Operations on buckets. Buckets made over S3 live in the volume `s3v`, those of a tenant's users in its own (S3 API, "ListBuckets", "CreateBucket", "HeadBucket",
 //! "DeleteBucket", "GetBucketLocation").
 
+use std::collections::HashMap;
+
 use http::header::{self, HeaderName};
 use ozone_client::CallContext;
 use ozone_client::proto::om::v1 as om;
 use ozone_common::ErrorCode;
 use ozone_common::limits::LIST_LIMIT_MAX;
 use ozone_common::name::S3_VOLUME;
-use ozone_iam::Ownership;
+use ozone_common::tag::BUCKET_TAGS_MAX;
+use ozone_iam::{Action, Ownership};
 
 use super::backend::Backend;
 use super::list::write_owner;
 use super::object::required_text;
-use super::{Request, page};
+use super::{Request, page, tagging};
 use crate::access::{acl_from_headers, acl_setting, block_setting, ownership_setting};
 use crate::config::ObjectOwnership;
 use crate::error::{S3Code, S3Error, S3Result};
@@ -21,8 +24,8 @@ use crate::response::Response;
 use crate::time::iso_8601;
 use crate::xml::{document, parse};
 
-/// LIMIT: bytes of the configuration of a new bucket.
-const CONFIGURATION_MAX: usize = 64 << 10;
+/// LIMIT: bytes of the configuration of a new bucket, with 50 tags.
+const CONFIGURATION_MAX: usize = 256 << 10;
 /// LIMIT: buckets of one answer (S3).
 const BUCKETS_MAX: u32 = 10_000;
 static BUCKET_REGION: HeaderName = HeaderName::from_static("x-amz-bucket-region");
@@ -100,9 +103,10 @@ impl<B: Backend> Gateway<B> {
     pub(super) async fn create_bucket(&self, mut request: Request) -> S3Result<Response> {
         let (document, _reservation) = self.document(&mut request, CONFIGURATION_MAX).await?;
         let (ctx, address) = (self.ctx(&request), request.bucket_address()?);
+        let mut tags = HashMap::new();
         if !document.is_empty() {
             let root = parse(&document, "CreateBucketConfiguration")?;
-            for name in ["Tags", "Location", "Bucket"] {
+            for name in ["Location", "Bucket"] {
                 if root.child(name)?.is_some_and(|element| element.count() > 0) {
                     return Err(S3Error::not_implemented(format_args!("CreateBucket with `{name}`")));
                 }
@@ -115,6 +119,10 @@ impl<B: Backend> Gateway<B> {
                 )
                 .detail("LocationConstraint", location));
             }
+            if let Some(set) = root.child("Tags")?.filter(|set| set.count() > 0) {
+                self.decide_without_bucket(&request, Action::TagResource)?;
+                tags = tagging::read_set(set, BUCKET_TAGS_MAX)?;
+            }
         }
         let locks = request.headers.get("x-amz-bucket-object-lock-enabled");
         let locks = locks.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"));
@@ -124,6 +132,7 @@ impl<B: Backend> Gateway<B> {
             create_volume: **request.volume() == *S3_VOLUME,
             lock: locks.then(om::BucketLock::default),
             settings: self.first_settings(&request).await?,
+            tags,
             ..Default::default()
         };
         let created = self.client.create_bucket(&ctx, create).await;

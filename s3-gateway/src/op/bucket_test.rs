@@ -61,7 +61,12 @@ async fn configurations_of_new_buckets() {
     fixture.send(put("four", &at("eu-west-1"))).await.is(400, "InvalidLocationConstraint");
     let tags = "<Tags><Tag><Key>a</Key><Value>b</Value></Tag></Tags>";
     let tagged = format!("<CreateBucketConfiguration>{tags}</CreateBucketConfiguration>");
-    fixture.send(put("four", &tagged)).await.is(501, "NotImplemented");
+    fixture.send(put("tagged", &tagged)).await.ok();
+    assert_eq!(fixture.send(call("GET", "/tagged?tagging")).await.ok().one("Tagging", "Value"), "b");
+    fixture.send(put("four", &tagged.replace(">a<", "><"))).await.is(400, "InvalidTag");
+    let only_create = r#"{"Effect": "Allow", "Action": "s3:CreateBucket", "Resource": "*"}"#;
+    fixture.send(put("four", &tagged).given(only_create)).await.is(403, "AccessDenied");
+    fixture.send(put("four", &tagged.replace("Tags", "Location"))).await.is(501, "NotImplemented");
     fixture.send(put("four", "<Other/>")).await.is(400, "MalformedXML");
     fixture
         .send(call("PUT", "/four").header("x-amz-acl", "public-read"))

@@ -12,7 +12,7 @@ use super::version::{put_version, version_of};
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::Gateway;
 use crate::response::Response;
-use crate::xml::{document, parse};
+use crate::xml::{Element, document, parse};
 
 /// LIMIT: bytes of a document with 50 tags, whatever is escaped in it.
 const TAGGING_MAX: usize = 256 << 10;
@@ -27,6 +27,14 @@ pub(super) fn read(bytes: &[u8], most: usize) -> S3Result<HashMap<String, String
     let (Some(set), None) = (sets.next(), sets.next()) else {
         return Err(S3Error::new(S3Code::MalformedXML, "one element `TagSet` is needed in `Tagging`"));
     };
+    read_set(set, most)
+}
+
+/// Reads the tags in an element.
+///
+/// # Errors
+/// As [`read`].
+pub(super) fn read_set(set: &Element<'_>, most: usize) -> S3Result<HashMap<String, String>> {
     let mut tags = HashMap::new();
     for tag in set.all("Tag") {
         let (name, value) = (tag.require("Key")?, tag.require("Value")?);

@@ -225,6 +225,7 @@ impl Backend for Twin {
             address: request.address,
             versioning: i32::from(request.lock.is_some()),
             lock: request.lock,
+            tags: request.tags,
             settings: if request.settings.is_empty() { 0 } else { state.next() },
             ..Default::default()
         };
