@@ -4,7 +4,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ozone_integration_tests::{Cluster, Group, LeaderKills, Load, Options, eventually, run};
+use ozone_integration_tests::{Cluster, Group, LeaderKills, Load, Options, aws, eventually, run};
 
 #[test]
 fn no_request_fails_while_leaders_die() {
@@ -30,6 +30,12 @@ fn damage(cluster: &mut Cluster, load: &Load, role: &str, damage: impl FnOnce(&P
         let now = member_at(cluster, &address)?;
         (now["id"] != before["id"] && now["role"] != "LISTENER").then_some(())
     });
+}
+
+/// A page of one key of what the load left.
+fn page(cluster: &Cluster, more: &[&str]) -> serde_json::Value {
+    let mut list = aws(cluster, ["s3api", "list-objects-v2", "--bucket", "load", "--no-paginate", "--max-keys", "1"]);
+    serde_json::from_str(&run(list.args(more))).expect("JSON")
 }
 
 fn first_file(folder: &Path, prefix: &str) -> PathBuf {
@@ -62,6 +68,11 @@ fn a_member_whose_disk_is_lost_or_rots_is_rebuilt_under_load() {
     Group::Om.agree(&cluster);
     eventually("what was set aside is gone", || (!cluster.data().join("om3/damaged").exists()).then_some(()));
 
+    let first = page(&cluster, &[]);
+    let token = format!("--continuation-token={}", first["NextContinuationToken"].as_str().expect("more keys"));
+    let second = page(&cluster, &[token.as_str()]);
+    assert_ne!(first["Contents"], second["Contents"]);
+
     // Its leader is taken out, and the others go on, also after all of them ended.
     let members = after["members"].as_array().expect("members");
     let leader = members.iter().find(|member| member["role"] == "LEADER").expect("a leader");
@@ -71,5 +82,6 @@ fn a_member_whose_disk_is_lost_or_rots_is_rebuilt_under_load() {
     cluster.kill_all();
     cluster.start_again();
     assert_eq!(Group::Om.roles(&cluster, None)["members"].as_array().map(Vec::len), Some(2));
+    assert_eq!(page(&cluster, &[token.as_str()]), second, "a token outlives its leader and its gateway");
     eprintln!("{}", Load::verify(&cluster, "load"));
 }

@@ -55,6 +55,8 @@ mod list_test;
 #[cfg(test)]
 mod model_test;
 #[cfg(test)]
+mod multipart_test;
+#[cfg(test)]
 mod replication_test;
 #[cfg(test)]
 mod test_support;

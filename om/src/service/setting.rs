@@ -159,6 +159,35 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_new_leader_goes_on_with_a_pass_where_the_last_one_was() {
+        let setup = setup(1000, |_| ());
+        setup.bucket().await;
+        let (keys, grant) = (["a", "b", "c", "d", "e", "f"], setup.grant(6).await);
+        for (at, key) in (0..).zip(keys) {
+            setup.put(key, &grant, at).await.unwrap();
+        }
+        let rules = vec![Rule { expire_days: 1, ..Rule::default() }];
+        let document = Some(om::Lifecycle { rules }.encode_to_vec().into());
+        let kind = SettingKind::Lifecycle as i32;
+        setup.call(Ask::PutSetting(om::PutSetting { address: address(), kind, document })).await.unwrap();
+        setup.clock.advance(3 * DAY_MS);
+        let left = || crate::core::lifecycle::next(&*setup.om.log.store(), b"", setup.om.env.clock.now_ms()).unwrap();
+        // Each step is another leader's, which has the rows and no memory.
+        step(&setup.om, &mut Progress::default()).await.unwrap();
+        assert!(!left().expect("the pass is not over").pass.name.is_empty(), "it does not begin anew");
+        assert!(setup.get("a", false).await.is_err());
+        assert!(setup.get("f", false).await.is_ok());
+        for _ in keys {
+            step(&setup.om, &mut Progress::default()).await.unwrap();
+        }
+        assert!(left().is_none());
+        for key in keys {
+            assert_eq!(setup.get(key, false).await.unwrap_err().code, ErrorCode::KeyNotFound);
+        }
+        setup.check();
+    }
+
+    #[tokio::test]
     async fn only_owners_pass_by_a_retention() {
         let setup = setup(1000, |_| ());
         let lock = Some(om::BucketLock { mode: 1, days: 1, years: 0 });
