@@ -5,6 +5,7 @@ import json
 import os
 import subprocess
 import time
+import urllib.parse
 import urllib.request
 
 import boto3
@@ -28,6 +29,10 @@ def fails(code, *arguments, text=None):
 
 
 def client(service, secret, token=None, **settings):
+    # Logs are searched for them afterwards; a wrong guess is too short for that.
+    for text in (secret["secretKey"], token or ""):
+        if len(text) >= 16:
+            print(f"secret: {text}\nsecret: {urllib.parse.quote_plus(text)}")
     return boto3.client(
         service,
         endpoint_url=os.environ["OZONE_S3_ENDPOINT"],

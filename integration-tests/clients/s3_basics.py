@@ -1,8 +1,12 @@
-"""What applications rely on, over boto3: objects, conditions, checksums, listings, uploads, and how refusals look."""
+"""What applications rely on, over boto3: objects, conditions, checksums, listings, uploads, and how refusals look.
+
+    s3_basics.py [BUCKET]      in a bucket of its own, or in this empty one of layout FILE_SYSTEM_OPTIMIZED
+"""
 
 import base64
 import hashlib
 import os
+import sys
 import urllib.error
 import urllib.request
 import zlib
@@ -11,7 +15,8 @@ import boto3
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-BUCKET = "basics"
+IS_TREE = len(sys.argv) > 1
+BUCKET = sys.argv[1] if IS_TREE else "basics"
 s3 = boto3.client(
     "s3",
     endpoint_url=os.environ["OZONE_S3_ENDPOINT"],
@@ -42,7 +47,8 @@ def usage():
 
 
 def buckets():
-    s3.create_bucket(Bucket=BUCKET)
+    if not IS_TREE:
+        s3.create_bucket(Bucket=BUCKET)
     assert s3.head_bucket(Bucket=BUCKET)["ResponseMetadata"]["HTTPStatusCode"] == 200
     assert BUCKET in [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]]
     assert s3.get_bucket_location(Bucket=BUCKET)["LocationConstraint"] is None  # us-east-1
@@ -93,14 +99,16 @@ def objects():
     refused("PreconditionFailed", 412, "put_object", Bucket=BUCKET, Key="o", Body=b"y", IfMatch='"other"')
     s3.put_object(Bucket=BUCKET, Key="o", Body=b"y", IfMatch=etag)
     assert body("o") == b"y"
-    # Keys are bytes.
-    for key in ("a b+c%2F", "ä/ö/☃", "../up", "//", "trailing/", "q?x=1&y#z", "\u0001<&>'\""):
+    # Keys are bytes; in a tree, paths.
+    no_paths = () if IS_TREE else ("../up", "//", "trailing/")
+    for key in ("a b+c%2F", "ä/ö/☃", *no_paths, "q?x=1&y#z", "\u0001<&>'\""):
         s3.put_object(Bucket=BUCKET, Key=key, Body=key.encode())
         assert body(key) == key.encode(), key
         s3.delete_object(Bucket=BUCKET, Key=key)
         refused("NoSuchKey", 404, "get_object", Bucket=BUCKET, Key=key)
-    s3.put_object(Bucket=BUCKET, Key="k" * 1024, Body=b"")
-    s3.delete_object(Bucket=BUCKET, Key="k" * 1024)
+    longest = "/".join(["k" * 204] * 5) if IS_TREE else "k" * 1024
+    s3.put_object(Bucket=BUCKET, Key=longest, Body=b"")
+    s3.delete_object(Bucket=BUCKET, Key=longest)
     refused("KeyTooLongError", 400, "put_object", Bucket=BUCKET, Key="k" * 1025, Body=b"")
     refused("404", 404, "head_object", Bucket=BUCKET, Key="not-there")
     assert s3.delete_object(Bucket=BUCKET, Key="not-there")["ResponseMetadata"]["HTTPStatusCode"] == 204
@@ -143,7 +151,8 @@ def copies():
 
 
 def listings():
-    keys = sorted([f"list/{d}/{n:02}" for d in "abc" for n in range(7)] + ["list/top", "list/a"])
+    beside = "list/a.txt" if IS_TREE else "list/a"  # A file cannot have the name of a directory.
+    keys = sorted([f"list/{d}/{n:02}" for d in "abc" for n in range(7)] + ["list/top", beside])
     for key in keys:
         s3.put_object(Bucket=BUCKET, Key=key, Body=key.encode())
     pages = s3.get_paginator("list_objects_v2").paginate(Bucket=BUCKET, Prefix="list/", PaginationConfig={"PageSize": 4})
@@ -157,7 +166,7 @@ def listings():
     )
     pages = list(pages)
     assert [p["Prefix"] for page in pages for p in page.get("CommonPrefixes", [])] == ["list/a/", "list/b/", "list/c/"]
-    assert [entry["Key"] for page in pages for entry in page.get("Contents", [])] == ["list/a", "list/top"]
+    assert [entry["Key"] for page in pages for entry in page.get("Contents", [])] == [beside, "list/top"]
     after = s3.list_objects_v2(Bucket=BUCKET, Prefix="list/", StartAfter="list/c/05")
     assert [entry["Key"] for entry in after["Contents"]] == ["list/c/06", "list/top"]
     refused("InvalidArgument", 400, "list_objects_v2", Bucket=BUCKET, ContinuationToken="garbage")

@@ -1,5 +1,6 @@
 """Each kind of encryption as applications use it, beside plain objects. Bytes say which they are, so that disks can be searched for them afterwards."""
 
+import base64
 import io
 import os
 
@@ -9,7 +10,8 @@ from botocore.config import Config
 
 BUCKET = "encryption"
 s3 = boto3.client("s3", endpoint_url=os.environ["OZONE_S3_ENDPOINT"], config=Config(s3={"addressing_style": "path"}))
-CUSTOMER = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": os.urandom(32)}
+KEY = os.urandom(32)
+CUSTOMER = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": KEY}
 # How each is written, and what its reads need.
 KINDS = {
     "open": ({}, {}),
@@ -36,3 +38,6 @@ for kind, (write, read) in KINDS.items():
         assert middle["Body"].read() == data[size // 2 : size // 2 + 100], key
 sizes = {found["Key"]: found["Size"] for found in s3.list_objects_v2(Bucket=BUCKET)["Contents"]}
 assert sizes == {f"{kind}/{place}": size for kind in KINDS for place, size in SIZES.items()}, sizes
+# Logs are searched for it afterwards, however they might spell it.
+for spelled in (base64.b64encode(KEY).decode(), KEY.hex(), list(KEY)):
+    print("secret:", spelled)

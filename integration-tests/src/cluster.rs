@@ -310,6 +310,21 @@ impl Cluster {
         }
     }
 
+    /// Searches all its logs for its own secret key, and for those that a script printed as lines `secret: TEXT`.
+    ///
+    /// # Panics
+    /// Where one is found, or the script told of none.
+    pub fn check_logs_keep_secrets(&self, printed: &str) {
+        let mut secrets: Vec<&str> = printed.lines().filter_map(|line| line.strip_prefix("secret: ")).collect();
+        assert!(!secrets.is_empty(), "the script tells its secrets: {printed}");
+        secrets.push(self.variable("AWS_SECRET_ACCESS_KEY"));
+        let mut grep = Command::new("grep");
+        grep.args(["-raF", "-e"]).arg(secrets.join("\n")).arg(self.data().join("log"));
+        let found = grep.output().expect("grep runs");
+        // 1 says that everything was read and nothing found.
+        assert_eq!(found.status.code(), Some(1), "{found:?}");
+    }
+
     /// Errors in its logs, and their tails.
     pub fn logs(&self) -> String {
         let mut text = String::new();

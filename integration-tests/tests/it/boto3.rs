@@ -6,14 +6,17 @@ use ozone_integration_tests::{Cluster, Options, python, run};
 fn objects_listings_uploads_and_refusals() {
     let cluster = Cluster::single();
     run(&mut python(&cluster, "s3_basics.py"));
+    run(&mut cluster.ozone(&["sh", "bucket", "create", "/s3v/tree", "--layout", "FSO"]));
+    run(python(&cluster, "s3_basics.py").arg("tree"));
 }
 
 #[test]
 fn semantics_of_s3_to_the_letter() {
-    let cluster = Cluster::single();
+    let cluster =
+        Cluster::start(Options { set: vec!["telemetry.log_filter=info,ozone=debug".into()], ..Options::default() });
     run(&mut python(&cluster, "s3_behaviours.py"));
     run(&mut python(&cluster, "s3_settings.py"));
-    run(&mut python(&cluster, "s3_access.py"));
+    cluster.check_logs_keep_secrets(&run(&mut python(&cluster, "s3_access.py")));
 }
 
 #[test]

@@ -10,9 +10,9 @@ fn disks_hold_nothing_of_encrypted_objects() {
     let keys = folder.path().join("keys");
     std::fs::write(&keys, "payroll 1 MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=\n").expect("written");
     std::fs::set_permissions(&keys, std::fs::Permissions::from_mode(0o600)).expect("its owner's");
-    let cluster =
-        Cluster::start(Options { set: vec![format!("s3.kms=file:{}", keys.display())], ..Options::default() });
-    run(&mut python(&cluster, "s3_encryption.py"));
+    let set = vec![format!("s3.kms=file:{}", keys.display()), "telemetry.log_filter=info,ozone=debug".into()];
+    let cluster = Cluster::start(Options { set, ..Options::default() });
+    cluster.check_logs_keep_secrets(&run(&mut python(&cluster, "s3_encryption.py")));
 
     let files_with = |text: &str| {
         let line = format!("grep -rlaF '{text}' '{}' || true", cluster.data().display());

@@ -11,7 +11,7 @@ use crate::route::Op;
 const PART: usize = 5 << 20;
 
 /// A fixture whose buckets have ACLs and nothing blocked, as the bucket `bucket` of alice with the object `k`, and an upload of `u`.
-async fn open() -> (Fixture, String) {
+pub(super) async fn open() -> (Fixture, String) {
     let fixture = Fixture::with(|config| {
         config.object_ownership = ObjectOwnership::ObjectWriter;
         config.block_public_access = false;
@@ -28,7 +28,7 @@ async fn fill(fixture: &Fixture) -> String {
 }
 
 /// A request for each operation that its user may make, and the action that it is to policies.
-fn sample(op: Op, upload: &str) -> (Call, &'static str) {
+pub(super) fn sample(op: Op, upload: &str) -> (Call, &'static str) {
     let versioning = "<VersioningConfiguration><Status>Suspended</Status></VersioningConfiguration>";
     let tags = "<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>";
     let controls =
@@ -174,7 +174,7 @@ fn is_denied(op: Op, answer: &Answer) -> bool {
 }
 
 /// What stands in the cluster, as far as operations change it.
-fn state(fixture: &Fixture) -> String {
+pub(super) fn state(fixture: &Fixture) -> String {
     let state = fixture.twin.state.lock();
     let bucket = &state.buckets["bucket"];
     format!("{:?} {:?} {} {:?}", bucket.keys, bucket.uploads.keys(), state.buckets.len(), bucket.info)

@@ -28,6 +28,8 @@ mod delete;
 #[cfg(test)]
 mod encryption_test;
 mod get;
+#[cfg(test)]
+mod hostile_test;
 mod lifecycle;
 mod list;
 mod list_multipart;

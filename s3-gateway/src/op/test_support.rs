@@ -47,9 +47,9 @@ pub(super) struct Fixture {
 #[derive(Clone)]
 pub(super) struct Call {
     method: Method,
-    uri: String,
-    headers: HeaderMap,
-    body: Vec<Bytes>,
+    pub uri: String,
+    pub headers: HeaderMap,
+    pub body: Vec<Bytes>,
     user: &'static str,
     peer: Peer,
     /// Statements that they were given, where they were any.
