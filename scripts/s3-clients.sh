@@ -8,7 +8,7 @@ set -uo pipefail
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 days=$root/integration-tests/clients/daily
 cache=${OZONE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/ozone}
-all=(s3cmd s3fs pyarrow duckdb obstore datafusion pyiceberg rclone s5cmd minio-go aws-sdk-go aws-sdk-js aws-sdk-java s3a aws-sdk-rust)
+all=(aws2 s3cmd s3fs pyarrow duckdb obstore datafusion pyiceberg rclone s5cmd minio-go aws-sdk-go aws-sdk-js aws-sdk-java s3a aws-sdk-rust)
 
 if [ -z "${OZONE_PROGRAM:-}" ]; then
     . "$root/scripts/env.sh"
@@ -41,10 +41,21 @@ packages() {
     esac
 }
 
+# find_aws2: the program of AWS CLI 2, this machine's or the one in the cache.
+find_aws2() {
+    local program
+    for program in aws "$cache/aws2/bin/aws"; do
+        [[ $("$program" --version 2>&1) == aws-cli/2.* ]] && command -v "$program" && return
+    done
+    echo "it needs an aws of version 2 on PATH, or micromamba" >&2
+    return 1
+}
+
 # install CLIENT and day CLIENT: the one may fail, the other must not.
 install() {
     case $1 in
         s3cmd | s3fs | pyarrow | duckdb | obstore | datafusion | pyiceberg | s5cmd) packages "$1" ;;
+        aws2) find_aws2 || { command -v micromamba && micromamba create -q -y -p "$cache/aws2" -c conda-forge 'awscli=2'; } ;;
         rclone) command -v rclone || (. "$root/scripts/install.sh" && _ozone_packages rclone) ;;
         minio-go) place minio-go && go build -o day . ;;
         aws-sdk-go) place go && go build -o day . ;;
@@ -57,6 +68,7 @@ install() {
 day() {
     local bin
     case $1 in
+        aws2) OZONE_AWS=$(find_aws2) python3 "$days/round.py" aws2 ;;
         minio-go) "$cache/day-minio-go/day" ;;
         aws-sdk-go) "$cache/day-go/day" ;;
         aws-sdk-js) place js && node round.mjs ;;

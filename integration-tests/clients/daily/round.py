@@ -43,6 +43,39 @@ def files():
     return folder
 
 
+def aws2(bucket):
+    folder = files()
+
+    def aws(*arguments):
+        untouched = {"AWS_CONFIG_FILE": os.devnull, "AWS_SHARED_CREDENTIALS_FILE": os.devnull}
+        return run(os.environ.get("OZONE_AWS", "aws"), "--endpoint-url", ENDPOINT, *arguments, **untouched)
+
+    def get(key, *more):
+        aws("s3api", "get-object", "--bucket", bucket, "--key", key, *more, folder / "back")
+        return (folder / "back").read_bytes()
+
+    yield aws("--version").split()[0].removeprefix("aws-cli/")
+    aws("s3", "mb", f"s3://{bucket}")
+    aws("s3", "cp", folder / "small", f"s3://{bucket}/{NAME}")
+    yield "put"
+    assert get(NAME) == SMALL
+    yield "get"
+    assert get(NAME, "--range", "bytes=100-109") == SMALL[100:110]
+    yield "range"
+    aws("s3", "cp", folder / "large", f"s3://{bucket}/large")
+    assert get("large") == LARGE
+    yield "multipart"
+    aws("s3", "cp", f"s3://{bucket}/large", f"s3://{bucket}/copy")
+    assert get("copy") == LARGE
+    yield "copy"
+    assert len(aws("s3", "ls", "--recursive", f"s3://{bucket}").splitlines()) == 3
+    yield "list"
+    assert fetch(aws("s3", "presign", f"s3://{bucket}/{NAME}").strip()) == SMALL
+    yield "presign"
+    aws("s3", "rb", "--force", f"s3://{bucket}")
+    yield "delete"
+
+
 def s3cmd(bucket):
     settings = {"host_base": HOST, "host_bucket": HOST, "access_key": KEYS["key"], "secret_key": KEYS["secret"], "bucket_location": REGION}
     settings |= {"use_https": "False", "multipart_chunk_size_mb": "5"}
