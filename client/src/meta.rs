@@ -184,6 +184,8 @@ operations! {
     delete_keys_at_once: DeleteKeys => Deleted(om::DeleteKeysReply);
     /// Makes a directory and those above it.
     create_directory: CreateDirectory => Empty(om::Empty);
+    /// Changes a directory's properties, such as its quotas.
+    update_directory: UpdateDirectory => Empty(om::Empty);
     /// Gives a key, or a directory with all in it, another path.
     rename_key: RenameKey => Empty(om::Empty);
     /// Deletes a file or a directory.

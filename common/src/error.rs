@@ -84,8 +84,10 @@ codes! {
     LinkLoop = 109, "DETECTED_LOOP_IN_BUCKET_LINKS", Never;
     /// The cluster has as many buckets as it may have.
     TooManyBuckets = 114, "TOO_MANY_BUCKETS", Never;
-    /// A quota of the bucket or its volume leaves no room.
+    /// A quota of the bucket or its volume, or a directory's quota of bytes, leaves no room.
     QuotaExceeded = 116, "QUOTA_EXCEEDED", Never;
+    /// A directory's quota of names leaves no room.
+    NameQuotaExceeded = 108, "NAME_QUOTA_EXCEEDED", Never;
     /// The bucket was deleted and made anew since the caller looked it up.
     BucketChanged = 115, "BUCKET_CHANGED", AfterRefresh;
     /// No such key.

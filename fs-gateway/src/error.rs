@@ -16,6 +16,7 @@ pub(crate) enum Exception {
     AlreadyBeingCreated,
     LeaseExpired,
     QuotaExceeded,
+    NameQuotaExceeded,
     SafeMode,
     Snapshot,
     Retriable,
@@ -37,6 +38,7 @@ impl Exception {
             Self::AlreadyBeingCreated => "org.apache.hadoop.hdfs.protocol.AlreadyBeingCreatedException",
             Self::LeaseExpired => "org.apache.hadoop.hdfs.server.namenode.LeaseExpiredException",
             Self::QuotaExceeded => "org.apache.hadoop.hdfs.protocol.DSQuotaExceededException",
+            Self::NameQuotaExceeded => "org.apache.hadoop.hdfs.protocol.NSQuotaExceededException",
             Self::SafeMode => "org.apache.hadoop.hdfs.server.namenode.SafeModeException",
             Self::Snapshot => "org.apache.hadoop.hdfs.protocol.SnapshotException",
             Self::Retriable => "org.apache.hadoop.ipc.RetriableException",
@@ -65,6 +67,7 @@ impl Exception {
             E::LeaseHeld => Self::AlreadyBeingCreated,
             E::LeaseEnded => Self::LeaseExpired,
             E::QuotaExceeded | E::TooManyBuckets | E::TooManySnapshots => Self::QuotaExceeded,
+            E::NameQuotaExceeded => Self::NameQuotaExceeded,
             E::SafeMode => Self::SafeMode,
             E::SnapshotNotFound | E::SnapshotAlreadyExists | E::ContainsSnapshot => Self::Snapshot,
             // The client library repeated them until the deadline; whoever asks has more time.

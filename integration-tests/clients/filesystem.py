@@ -1,11 +1,14 @@
 """Buckets as HDFS: a client of hdfs:// and one of WebHDFS at work on the same files, and S3 beside them."""
 
 import concurrent.futures
+import json
 import os
 import random
 import subprocess
 import sys
+import urllib.error
 import urllib.parse
+import urllib.request
 
 import fsspec
 import hdfs_native
@@ -35,6 +38,17 @@ def refused(kind, call, *arguments):
     except kind:
         return
     raise AssertionError(f"{call} {arguments} was not refused")
+
+
+def ask(method, path, op, user="root", **parameters):
+    """An operation of WebHDFS: its answer, or the name of its exception."""
+    query = urllib.parse.urlencode({"op": op, "user.name": user, **parameters})
+    request = urllib.request.Request(f"http://{WEB.netloc}/webhdfs/v1{path}?{query}", method=method)
+    try:
+        with urllib.request.urlopen(request) as answer:
+            return json.loads(answer.read() or "null")
+    except urllib.error.HTTPError as error:
+        return json.load(error)["RemoteException"]["exception"]
 
 
 def every_door_shows_the_same_bytes():
@@ -122,6 +136,23 @@ def what_s3_uploaded_in_parts_can_be_appended_to():
     assert get("/parts") == DATA + DATA + DATA[:9]
 
 
+def a_quota_of_a_directory_holds_at_every_door():
+    put("/quota/d/a", b"x")
+    put("/quota/large", DATA)
+    assert ask("PUT", "/quota/d", "SETQUOTA", "mallory", namespacequota=9) == "AccessControlException"
+    assert ask("PUT", "/quota/d", "SETQUOTA", namespacequota=3, storagespacequota=1000) is None
+    summary = hdfs.get_content_summary("/quota/d")
+    assert (summary.quota, summary.space_quota) == (3, 1000)
+    assert ask("PUT", "/quota/large", "RENAME", destination="/quota/d/b") == "DSQuotaExceededException"
+    refused(OSError, s3.pipe_file, "hdfs/quota/d/b", DATA[:1001])
+    put("/quota/d/b", b"x")
+    assert ask("PUT", "/quota/d/c", "MKDIRS") == "NSQuotaExceededException"
+    assert ask("PUT", "/quota/d", "SETQUOTA", namespacequota=-1) is None
+    put("/quota/d/c", b"x")
+    usage = ask("GET", "/quota/d", "GETQUOTAUSAGE")["QuotaUsage"]
+    assert (usage["fileAndDirectoryCount"], usage["quota"], usage["spaceQuota"]) == (4, -1, 1000), usage
+
+
 def many_small_files_at_once():
     def one(n):
         put(f"/small/{n % 7}/{n}", DATA[n : n + 10_000])
@@ -142,6 +173,7 @@ for check in (
     attributes_are_kept,
     what_a_killed_writer_synced_is_there,
     what_s3_uploaded_in_parts_can_be_appended_to,
+    a_quota_of_a_directory_holds_at_every_door,
     many_small_files_at_once,
 ):
     check()

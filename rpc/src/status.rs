@@ -55,9 +55,13 @@ fn grpc_code(code: ErrorCode) -> Code {
         E::PermissionDenied => Code::PermissionDenied,
         E::Unauthenticated | E::InvalidToken => Code::Unauthenticated,
         E::DeadlineExceeded => Code::DeadlineExceeded,
-        E::Overloaded | E::DiskFull | E::TooManyBuckets | E::TooManySnapshots | E::QuotaExceeded | E::LimitExceeded => {
-            Code::ResourceExhausted
-        }
+        E::Overloaded
+        | E::DiskFull
+        | E::TooManyBuckets
+        | E::TooManySnapshots
+        | E::QuotaExceeded
+        | E::NameQuotaExceeded
+        | E::LimitExceeded => Code::ResourceExhausted,
         E::Unavailable
         | E::ShuttingDown
         | E::SafeMode

@@ -257,7 +257,7 @@ fn s3_code(code: ErrorCode) -> S3Code {
         E::BucketChanged => S::ServiceUnavailable,
         E::InvalidBucketName => S::InvalidBucketName,
         E::TooManyBuckets => S::TooManyBuckets,
-        E::QuotaExceeded => S::QuotaExceeded,
+        E::QuotaExceeded | E::NameQuotaExceeded => S::QuotaExceeded,
         E::InvalidTag => S::InvalidTag,
         E::ObjectLocked => S::AccessDenied,
         E::LockNotEnabled => S::InvalidRequest,

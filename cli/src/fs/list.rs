@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use anyhow::Result;
+use ozone_client::fs::Summary;
 use ozone_client::fs::path::Place;
 use ozone_client::fs::status::FileStatus;
 use ozone_common::time::Utc;
@@ -114,9 +115,21 @@ pub async fn usage(tree: &Tree, paths: &[String], summary: bool, human: bool) ->
     Ok(())
 }
 
-pub async fn count(tree: &Tree, paths: &[String]) -> Result<()> {
+/// A quota and what is left of it, in columns.
+fn quota(most: Option<u64>, used: u64, width: usize) -> String {
+    match most {
+        Some(most) => format!("{most:>width$} {:>15} ", i128::from(most) - i128::from(used)),
+        None => format!("{:>width$} {:>15} ", "none", "inf"),
+    }
+}
+
+pub async fn count(tree: &Tree, paths: &[String], quotas: bool) -> Result<()> {
     for path in paths {
-        let used = tree.fs.summary(&tree.context(), &tree.find(path)?).await?.used;
+        let Summary { used, quota_names, quota_bytes } = tree.fs.summary(&tree.context(), &tree.find(path)?).await?;
+        if quotas {
+            let names = quota(quota_names, used.files + used.directories, 12);
+            write!(io::stdout(), "{names}{}", quota(quota_bytes, used.space_consumed, 15))?;
+        }
         let path = render::name(path.as_bytes());
         writeln!(io::stdout(), "{:>12} {:>12} {:>18} {path}", used.directories, used.files, used.length)?;
     }

@@ -143,6 +143,9 @@ enum Command {
     },
     /// Counts directories, files and bytes below a path
     Count {
+        /// First the quota of names and what is left of it, then the same of bytes
+        #[arg(short = 'q')]
+        quotas: bool,
         /// Which
         #[arg(required = true)]
         paths: Vec<String>,
@@ -371,7 +374,7 @@ impl Command {
                 }
             }
             Self::Du { summary, human, paths } => list::usage(tree, &paths, summary, human).await?,
-            Self::Count { paths } => list::count(tree, &paths).await?,
+            Self::Count { quotas, paths } => list::count(tree, &paths, quotas).await?,
             Self::Stat { arguments } => {
                 let (format, paths) = match &arguments[..] {
                     [only] => ("%y", std::slice::from_ref(only)),

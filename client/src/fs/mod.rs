@@ -314,13 +314,8 @@ impl FileSystem {
             Place::In(bucket, path) => {
                 let request = om::GetContentSummary { bucket: Some(bucket.clone()), path: path.clone() };
                 let used = self.client.content_summary(ctx, request).await?;
-                let mut summary = Summary { used, ..Summary::default() };
-                if path.is_empty() {
-                    let info = self.client.info_bucket(ctx, om::InfoBucket { address: Some(bucket.clone()) }).await?;
-                    let bound = |quota: u64| (quota != 0).then_some(quota);
-                    (summary.quota_names, summary.quota_bytes) = (bound(info.quota_names), bound(info.quota_bytes));
-                }
-                Ok(summary)
+                let bound = |quota: u64| (quota != 0).then_some(quota);
+                Ok(Summary { used, quota_names: bound(used.quota_names), quota_bytes: bound(used.quota_bytes) })
             }
             above => {
                 let mut sum =

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use ozone_client::fs::path::Place;
 use ozone_client::fs::status::BLOCK_SIZE;
-use ozone_client::proto::om::v1::UpdateBucket;
+use ozone_client::proto::om::v1::{UpdateBucket, UpdateDirectory};
 use ozone_client::proto::scm::v1::ListNodes;
 
 use super::{Call, HOT};
@@ -122,29 +122,26 @@ pub async fn set_safe_mode(call: &Call, request: SetSafeModeRequest) -> Answer<B
     Ok(Bool { result: is_on.load(Ordering::Relaxed) })
 }
 
-/// Quotas are of buckets.
+/// The quotas of a bucket's root are the bucket's.
 pub async fn set_quota(call: &Call, request: SetQuotaRequest) -> Answer<Void> {
-    let SetQuotaRequest { path, namespace_quota, storagespace_quota, storage_type } = request;
-    let bucket = match call.place_to("set quota on", &path).await? {
-        Place::In(bucket, rest) if rest.is_empty() && storage_type.is_none() => bucket,
-        _ => {
-            return Err(Fault::new(
-                Exception::Unsupported,
-                format!("{path}: only the root of a bucket can have a quota, of names and bytes"),
-            ));
-        }
+    let SetQuotaRequest { path: src, namespace_quota, storagespace_quota, storage_type } = request;
+    let (Place::In(bucket, path), None) = (call.place_to("set quota on", &src).await?, storage_type) else {
+        let text = format!("{src}: only buckets and their directories can have a quota, of names and bytes");
+        return Err(Fault::new(Exception::Unsupported, text));
     };
     let told = |quota: u64| match quota {
-        KEEP => None,
-        RESET => Some(0),
-        quota => Some(quota),
+        KEEP => Ok(None),
+        RESET => Ok(Some(0)),
+        1..KEEP => Ok(Some(quota)),
+        _ => Err(Fault::new(Exception::IllegalArgument, format!("{src}: a quota is at least 1"))),
     };
-    let update = UpdateBucket {
-        address: Some(bucket),
-        quota_names: told(namespace_quota),
-        quota_bytes: told(storagespace_quota),
-        ..UpdateBucket::default()
-    };
-    call.fs.client().update_bucket(&call.ctx, update).await?;
+    let (quota_names, quota_bytes) = (told(namespace_quota)?, told(storagespace_quota)?);
+    if path.is_empty() {
+        let update = UpdateBucket { address: Some(bucket), quota_names, quota_bytes, ..UpdateBucket::default() };
+        call.fs.client().update_bucket(&call.ctx, update).await?;
+    } else {
+        let update = UpdateDirectory { bucket: Some(bucket), path, quota_names, quota_bytes };
+        call.fs.client().update_directory(&call.ctx, update).await.map_err(|error| Fault::at(error, &src))?;
+    }
     Ok(Void {})
 }

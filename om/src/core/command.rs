@@ -10,6 +10,7 @@ use ozone_proto::om::v1::CompletedPart;
 pub use ozone_proto::om::v1::{S3Acl, SettingKind};
 
 pub use super::acl::{AclChange, Need, Object};
+pub use super::tree::UpdateDirectory;
 pub use crate::tables::bucket::{BucketLockRow, Layout, Versioning};
 pub use crate::tables::event::What;
 use crate::tables::grant::GrantRange;
@@ -272,6 +273,8 @@ pub enum Command {
         /// The one above has to be there.
         only_last: bool,
     },
+    /// Changes a directory's properties.
+    UpdateDirectory(UpdateDirectory),
     /// Gives a key or a directory another path.
     Rename(Rename),
     /// Removes a file, or a directory.
@@ -393,6 +396,7 @@ impl Command {
             | Self::ChangeIdentity { .. }
             | Self::ChangeTenantUser { .. }
             | Self::CreateDirectory { .. }
+            | Self::UpdateDirectory(_)
             | Self::Rename(_)
             | Self::CreateSnapshot { .. }
             | Self::RenameSnapshot { .. }

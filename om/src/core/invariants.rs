@@ -2,7 +2,7 @@
 //!
 //! - *one owner*: a block is referred to by at most one of: a slice of a key or part row, a row of `deleted`, an unused id of a live grant;
 //! - *granted once*: what is used in a live grant is referred to or freed, and no two live grants have a block in common;
-//! - *usage*: counters of buckets and directories equal a recount;
+//! - *usage*: counters of buckets and directories equal a recount, and only a directory that is there has quotas beside them;
 //! - *history*: every row that was there once is shown by a snapshot, or waits to be freed;
 //! - *versions*: a key that is not there has a delete marker as its latest version, if it has any;
 //! - *tree*: every directory is reached from its bucket's own, or waits to be freed, and no implicit one is empty;
@@ -352,7 +352,10 @@ impl Check {
             let (bucket, directory) = usage::split(&row_key)?;
             let at = (bucket.get(), directory.get());
             let row: UsageRow = decode(usage::TABLE, row_value)?;
-            let counted = self.usage.remove(&at).unwrap_or_default();
+            let mut counted = self.usage.remove(&at).unwrap_or_default();
+            if self.parents.contains_key(&at) {
+                (counted.quota_bytes, counted.quota_names) = (row.quota_bytes, row.quota_names);
+            }
             // What is below a detached directory counts nowhere, and its counters go with it.
             if row != counted && !self.is_detached(at) {
                 self.broken.push(format!("usage of {at:?}: {row:?} recorded, {counted:?} counted"));

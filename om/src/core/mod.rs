@@ -47,6 +47,8 @@ mod walk;
 #[cfg(test)]
 mod acl_test;
 #[cfg(test)]
+mod directory_test;
+#[cfg(test)]
 mod file_test;
 #[cfg(test)]
 mod lifecycle_test;
@@ -222,6 +224,7 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, Stop> {
         Command::CreateDirectory { address, path, attributes, only_last } => {
             tree::make_directory(tx, &address, &path, attributes, only_last)
         }
+        Command::UpdateDirectory(update) => tree::update_directory(tx, &update),
         Command::Rename(rename) => tree::rename(tx, &rename),
         Command::DeletePath { address, path, recursive, to_trash } => {
             tree::delete(tx, &address, &path, recursive, to_trash)

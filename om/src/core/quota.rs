@@ -1,6 +1,7 @@
 //! Quotas, judged by the usage that a command would leave. Commands execute one after the other, so no two writers go beyond one together.
 //!
 //! - Of a bucket: bytes after replication, with earlier versions, parts of uploads under way and what snapshots keep; and names: keys and directories.
+//! - Of a directory: bytes after replication of the keys below it now; and names, its own included, as in HDFS.
 //! - Of a volume: bytes likewise, over all its buckets; and how many buckets. What the buckets of a volume hold is counted while it has a quota only (`volume_usage`).
 //!
 //! What makes usage smaller is never refused, also where a quota is exceeded since it was lowered.
@@ -13,6 +14,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 
 use super::Stop;
+use super::history::directory_path;
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::usage::UsageRow;
 use crate::tables::volume::{self, VolumeUsageRow};
@@ -102,6 +104,29 @@ impl Limits {
         }
         Ok(Some((&self.volume, VolumeUsageRow { used, ..volume })))
     }
+}
+
+/// Judges a change of a directory's usage by the quotas in its row.
+pub(super) fn check_directory(
+    view: &dyn Read,
+    (bucket, directory): (BucketId, DirectoryId),
+    before: &UsageRow,
+    after: &UsageRow,
+) -> Result<(), Stop> {
+    let names = |row: &UsageRow| row.keys + row.directories + 1;
+    let (had_bytes, bytes) = (before.replicated_bytes, after.replicated_bytes);
+    for (code, unit, quota, had, has) in [
+        (ErrorCode::NameQuotaExceeded, "names", after.quota_names, names(before), names(after)),
+        (ErrorCode::QuotaExceeded, "bytes after replication", after.quota_bytes, had_bytes, bytes),
+    ] {
+        if quota != 0 && has > had && has > quota {
+            let path = directory_path(view, bucket, directory, u64::MAX)?.unwrap_or_default();
+            let path = String::from_utf8_lossy(&path);
+            let text = format!("directory `{path}` would take {has} {unit}; its quota is {quota}");
+            return Err(Error::new(code, text).into());
+        }
+    }
+    Ok(())
 }
 
 /// Refuses a quota of a bucket that is exceeded already.

@@ -89,13 +89,21 @@ pub(crate) fn summary(view: &dyn Read, address: &Address, path: Option<&KeyName>
     }
     let mut sum =
         if row.generation == 0 { UsageRow { directories: 1, ..UsageRow::default() } } else { UsageRow::of(&row) };
-    if is_directory(&row) {
-        sum.add(&usage::get(view, BucketId(bucket.id), DirectoryId(row.directory))?);
-    }
+    let inside = match is_directory(&row) {
+        true => usage::get(view, BucketId(bucket.id), DirectoryId(row.directory))?,
+        false => UsageRow::default(),
+    };
+    sum.add(&inside);
+    let (quota_bytes, quota_names) = match path {
+        None => (bucket.quota_bytes, bucket.quota_names),
+        Some(_) => (inside.quota_bytes, inside.quota_names),
+    };
     Ok(om::ContentSummary {
         length: sum.bytes,
         files: sum.keys,
         directories: sum.directories,
         space_consumed: sum.replicated_bytes,
+        quota_bytes,
+        quota_names,
     })
 }

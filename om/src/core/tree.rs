@@ -90,6 +90,39 @@ pub(super) fn make_directory(
     Ok(empty())
 }
 
+/// New properties of a directory; those not named stay.
+#[derive(Clone, Debug)]
+pub struct UpdateDirectory {
+    /// Its bucket.
+    pub address: Address,
+    /// Its path.
+    pub path: KeyName,
+    /// Most bytes after replication; 0 = no quota.
+    pub quota_bytes: Option<u64>,
+    /// Most keys and directories, with itself; 0 = no quota.
+    pub quota_names: Option<u64>,
+}
+
+/// Changes what the bucket's owner decides about a directory. As in HDFS, a quota may be below what is there.
+pub(super) fn update_directory(tx: &mut Tx<'_>, update: &UpdateDirectory) -> Result<Op, Stop> {
+    let UpdateDirectory { address, path, .. } = update;
+    let bucket = tx.bucket(address)?;
+    tx.by.require_owner(&bucket.owner, format_args!("bucket `{address}`"))?;
+    require_directories(&bucket, address)?;
+    check_changeable(&bucket, path.as_bytes())?;
+    let Entry { place, row } = find_either(tx.view, &bucket, path.as_bytes(), None)?.ok_or_else(|| no_key(path))?;
+    if row.directory == 0 {
+        return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is a file")).into());
+    }
+    let (id, directory) = (BucketId(bucket.id), DirectoryId(row.directory));
+    // An implicit directory would go with its last key, and these properties with it.
+    tx.make_explicit(id, &place.name, &row)?;
+    let usage = tx.usage(id, directory)?;
+    usage.quota_bytes = update.quota_bytes.unwrap_or(usage.quota_bytes);
+    usage.quota_names = update.quota_names.unwrap_or(usage.quota_names);
+    Ok(empty())
+}
+
 /// Gives an entry another path in its bucket: a directory with all that is in it, by one row.
 pub(super) fn rename(tx: &mut Tx<'_>, rename: &Rename) -> Result<Op, Stop> {
     let Rename { address, from, to, replace, key_only, if_from, if_to } = rename;

@@ -17,7 +17,7 @@ use super::command::{Address, Caller};
 use super::file::Holders;
 use super::history::Leaving;
 use super::place::{Directory, Entry, Place};
-use super::quota::Limits;
+use super::quota::{self, Limits};
 use super::{Hint, Settings, Stop, link};
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::deleted::{self, BlockSpan, DeletedDirectoryRow, DeletedPartsRow, DeletedRow};
@@ -298,6 +298,9 @@ impl<'a> Tx<'a> {
         }
         self.follow_volumes()?;
         for (of, row) in &self.usage {
+            if self.is_judged {
+                quota::check_directory(self.view, *of, &row.before, &row.now)?;
+            }
             let key = usage::key(of.0, of.1);
             match self.gone.contains(of) {
                 true => self.batch.delete(usage::TABLE, key),

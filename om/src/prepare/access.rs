@@ -118,6 +118,7 @@ pub fn needs(op: &Op) -> Result<Vec<Need>, Error> {
         // Owners and admins only.
         Op::UpdateVolume(_)
         | Op::UpdateBucket(_)
+        | Op::UpdateDirectory(_)
         | Op::PutSetting(_)
         | Op::CreateSnapshot(_)
         | Op::DeleteSnapshot(_)

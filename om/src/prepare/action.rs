@@ -86,6 +86,8 @@ actions! {
     DeleteKeys = "DELETE_KEYS", true;
     /// Make a directory.
     CreateDirectory = "CREATE_DIRECTORY", true;
+    /// Change its properties.
+    UpdateDirectory = "UPDATE_DIRECTORY", true;
     /// Give a key or directory another path.
     RenameKey = "RENAME_KEY", true;
     /// Remove a file or directory.
@@ -247,6 +249,7 @@ pub fn of(op: &Op) -> (Action, Resource) {
         Op::DeleteKey(r) => (Action::DeleteKey, key(&r.bucket, &r.key)),
         Op::DeleteKeys(r) => (Action::DeleteKeys, bucket(&r.bucket)),
         Op::CreateDirectory(r) => (Action::CreateDirectory, key(&r.bucket, &r.path)),
+        Op::UpdateDirectory(r) => (Action::UpdateDirectory, key(&r.bucket, &r.path)),
         Op::RenameKey(r) => (Action::RenameKey, key(&r.bucket, &r.from)),
         Op::DeletePath(r) => (Action::DeletePath, key(&r.bucket, &r.path)),
         Op::GetStatus(r) => (Action::GetStatus, key(&r.bucket, &r.path)),

@@ -242,6 +242,12 @@ fn samples() -> Vec<Op> {
         Op::GetStatus(om::GetStatus { bucket: address(), path: "a".into() }),
         Op::ListStatus(om::ListStatus { bucket: address(), path: "a".into(), start_after: "b/".into(), limit: 10 }),
         Op::GetContentSummary(om::GetContentSummary { bucket: address(), path: "a".into() }),
+        Op::UpdateDirectory(om::UpdateDirectory {
+            bucket: address(),
+            path: "a".into(),
+            quota_names: Some(9),
+            ..Default::default()
+        }),
         Op::CreateSnapshot(om::CreateSnapshot { bucket: address(), name: "monday".into() }),
         Op::RenameSnapshot(om::RenameSnapshot { bucket: address(), name: "monday".into(), to: "friday".into() }),
         Op::InfoSnapshot(om::InfoSnapshot { bucket: address(), name: "friday".into() }),

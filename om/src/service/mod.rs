@@ -241,6 +241,7 @@ impl<L: Log> Om<L> {
             Op::ReleaseGrant(request) => self.release_grant(context, request).await,
             Op::ReportFailedWrite(request) => self.report_failed_write(context, request).await,
             Op::CreateDirectory(request) => self.create_directory(context, request).await,
+            Op::UpdateDirectory(request) => self.update_directory(context, request).await,
             Op::RenameKey(request) => self.rename_key(context, request).await,
             Op::DeletePath(request) => self.delete_path(context, request).await,
             Op::GetStatus(request) => self.get_status(request).await,

@@ -5,7 +5,7 @@ use ozone_common::Error;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, Om, reply};
-use crate::core::command::{Command, Rename};
+use crate::core::command::{Command, Rename, UpdateDirectory};
 use crate::core::stat;
 use crate::log::Log;
 use crate::prepare::convert;
@@ -20,6 +20,20 @@ impl<L: Log> Om<L> {
         let attributes = convert::new_attributes(request.attributes)?;
         let only_last = request.only_last;
         self.change(context, Command::CreateDirectory { address, path, attributes, only_last }).await
+    }
+
+    pub(super) async fn update_directory(
+        &self,
+        context: &Context<'_>,
+        request: om::UpdateDirectory,
+    ) -> Result<Bytes, Error> {
+        let update = UpdateDirectory {
+            address: convert::address(request.bucket)?,
+            path: convert::key(request.path)?,
+            quota_bytes: request.quota_bytes,
+            quota_names: request.quota_names,
+        };
+        self.change(context, Command::UpdateDirectory(update)).await
     }
 
     pub(super) async fn rename_key(&self, context: &Context<'_>, request: om::RenameKey) -> Result<Bytes, Error> {

@@ -11,7 +11,7 @@ use super::key::KeyRow;
 /// The table.
 pub const TABLE: Table = Table("usage");
 
-/// Tags 1–12 in use.
+/// Tags 1–14 in use.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct UsageRow {
     /// Keys.
@@ -50,6 +50,12 @@ pub struct UsageRow {
     /// Bytes of the parts of other uploads, after replication.
     #[prost(uint64, tag = "12")]
     pub other_part_bytes: u64,
+    /// Of a directory: most bytes after replication; 0 = no quota. It is here since every change below reads this row anyway.
+    #[prost(uint64, tag = "13")]
+    pub quota_bytes: u64,
+    /// Of a directory: most keys and directories, with itself; 0 = no quota.
+    #[prost(uint64, tag = "14")]
+    pub quota_names: u64,
 }
 
 impl UsageRow {
