@@ -208,7 +208,7 @@ operations! {
     list_status: ListStatus => Keys(om::KeyList);
     /// What a directory adds up to.
     content_summary: GetContentSummary => ContentSummary(om::ContentSummary);
-    /// Makes a snapshot of a bucket.
+    /// Makes a snapshot of a bucket or directory.
     create_snapshot: CreateSnapshot => Snapshot(om::SnapshotInfo);
     /// Gives a snapshot up.
     delete_snapshot: DeleteSnapshot => Empty(om::Empty);
@@ -218,6 +218,8 @@ operations! {
     info_snapshot: InfoSnapshot => Snapshot(om::SnapshotInfo);
     /// A page of a bucket's snapshots.
     list_snapshots: ListSnapshots => Snapshots(om::SnapshotList);
+    /// A page of the directories that may have snapshots.
+    list_snapshottable: ListSnapshottable => Snapshottable(om::SnapshottableList);
     /// What changed between two snapshots.
     diff_snapshots: DiffSnapshots => SnapshotDiff(om::SnapshotDiff);
     /// Replaces the tags of a key, or of a version of it.

@@ -124,8 +124,10 @@ codes! {
     SnapshotAlreadyExists = 181, "SNAPSHOT_ALREADY_EXISTS", Never;
     /// The cluster has as many snapshots as it may have.
     TooManySnapshots = 182, "TOO_MANY_SNAPSHOTS", Never;
-    /// The bucket still has snapshots.
+    /// The bucket or directory still has snapshots.
     ContainsSnapshot = 183, "CONTAINS_SNAPSHOT", Never;
+    /// The directory may not have snapshots.
+    NotSnapshottable = 184, "NOT_SNAPSHOTTABLE", Never;
     /// The version is retained, or under legal hold.
     ObjectLocked = 190, "OBJECT_LOCKED", Never;
     /// The bucket has no object lock.

@@ -78,6 +78,17 @@ name!(
 /// The volume of buckets that are made over S3.
 pub const S3_VOLUME: &str = "s3v";
 
+/// Splits `DIR/.snapshot/NAME/REST` at its first part `.snapshot` into `DIR/`, `NAME` and `REST`, each of which may be empty.
+///
+/// Whoever resolves such a path and whoever judges access to it must read it alike: both use this.
+pub fn split_snapshot(path: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
+    let is_slash = |byte: &u8| *byte == b'/';
+    let above = path.split(is_slash).take_while(|part| *part != b".snapshot");
+    let (directory, inside) = path.split_at_checked(above.map(|part| part.len() + 1).sum())?;
+    let mut parts = inside.splitn(3, is_slash).skip(1);
+    Some((directory, parts.next().unwrap_or_default(), parts.next().unwrap_or_default()))
+}
+
 /// A key or path: 1 to 8,000 opaque bytes. Ordered by bytes, which is the order of listings.
 ///
 /// A new one may have 1,024 bytes at most, which the OM sees to: what was in a directory must be found where a rename took it.

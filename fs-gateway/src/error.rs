@@ -69,7 +69,9 @@ impl Exception {
             E::QuotaExceeded | E::TooManyBuckets | E::TooManySnapshots => Self::QuotaExceeded,
             E::NameQuotaExceeded => Self::NameQuotaExceeded,
             E::SafeMode => Self::SafeMode,
-            E::SnapshotNotFound | E::SnapshotAlreadyExists | E::ContainsSnapshot => Self::Snapshot,
+            E::SnapshotNotFound | E::SnapshotAlreadyExists | E::ContainsSnapshot | E::NotSnapshottable => {
+                Self::Snapshot
+            }
             // The client library repeated them until the deadline; whoever asks has more time.
             E::Overloaded
             | E::Unavailable

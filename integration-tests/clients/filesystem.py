@@ -153,6 +153,29 @@ def a_quota_of_a_directory_holds_at_every_door():
     assert (usage["fileAndDirectoryCount"], usage["quota"], usage["spaceQuota"]) == (4, -1, 1000), usage
 
 
+def a_directory_keeps_its_snapshots():
+    put("/kept/d/a", DATA)
+    assert ask("PUT", "/kept/d", "CREATESNAPSHOT", snapshotname="s1") == "SnapshotException"
+    assert ask("PUT", "/kept/d", "ALLOWSNAPSHOT") is None
+    assert ask("PUT", "/kept/d", "CREATESNAPSHOT", snapshotname="s1") == {"Path": "/kept/d/.snapshot/s1"}
+    hdfs.delete("/kept/d/a", False)
+    hdfs.rename("/kept/d", "/kept/e")
+    assert ask("PUT", "/kept/e", "RENAMESNAPSHOT", oldsnapshotname="s1", snapshotname="s2") is None
+    then = "/kept/e/.snapshot/s2/a"
+    assert sorted(status.path for status in hdfs.list_status("/kept/e/.snapshot", True)) == [then[:-2], then]
+    assert get(then) == web.cat_file(then) == s3.cat_file(f"hdfs{then}") == DATA
+    assert ask("DELETE", then, "DELETE") == "InvalidPathException"
+    report = ask("GET", "/kept/e", "GETSNAPSHOTDIFF", oldsnapshotname="s2", snapshotname="")["SnapshotDiffReport"]
+    assert report["diffList"] == [{"sourcePath": "a", "type": "DELETE"}], report
+    last = ask("GET", "/", "GETSNAPSHOTTABLEDIRECTORYLIST")["SnapshottableDirectoryList"][-1]
+    assert (last["parentFullPath"], last["dirStatus"]["pathSuffix"], last["snapshotNumber"]) == ("/kept", "e", 1)
+    assert ask("DELETE", "/kept", "DELETE", recursive="true") == "SnapshotException"
+    assert ask("PUT", "/kept/e", "DISALLOWSNAPSHOT") == "SnapshotException"
+    assert ask("DELETE", "/kept/e", "DELETESNAPSHOT", snapshotname="s2") is None
+    assert ask("PUT", "/kept/e", "DISALLOWSNAPSHOT") is None
+    assert hdfs.delete("/kept", True)
+
+
 def many_small_files_at_once():
     def one(n):
         put(f"/small/{n % 7}/{n}", DATA[n : n + 10_000])
@@ -174,6 +197,7 @@ for check in (
     what_a_killed_writer_synced_is_there,
     what_s3_uploaded_in_parts_can_be_appended_to,
     a_quota_of_a_directory_holds_at_every_door,
+    a_directory_keeps_its_snapshots,
     many_small_files_at_once,
 ):
     check()

@@ -95,6 +95,7 @@ fn grpc_code(code: ErrorCode) -> Code {
         | E::BucketNotEmpty
         | E::DirectoryNotEmpty
         | E::ContainsSnapshot
+        | E::NotSnapshottable
         | E::EntityInUse
         | E::TenantNotEmpty
         | E::ObjectLocked

@@ -272,7 +272,11 @@ fn s3_code(code: ErrorCode) -> S3Code {
         // Of files and their attributes, which S3 does not have.
         E::LeaseHeld | E::LeaseEnded | E::AttributeNotFound => S::InternalError,
         E::ContainsSnapshot => S::BucketNotEmpty,
-        E::SnapshotNotFound | E::SnapshotAlreadyExists | E::TooManySnapshots | E::PrefixNotFound => S::InternalError,
+        E::SnapshotNotFound
+        | E::SnapshotAlreadyExists
+        | E::NotSnapshottable
+        | E::TooManySnapshots
+        | E::PrefixNotFound => S::InternalError,
         // The object was replaced between look-up and first byte, again and again.
         E::KeyChanged => S::ServiceUnavailable,
         E::PreconditionFailed => S::PreconditionFailed,

@@ -86,10 +86,15 @@ pub async fn empty_volume(at: &Connection, name: &str) -> Result<()> {
 async fn refuse_snapshots(at: &Connection, address: Option<&BucketAddress>) -> Result<()> {
     let request = om::ListSnapshots { bucket: address.cloned(), limit: 1, ..Default::default() };
     let list = at.client.list_snapshots(&at.context(), request).await?;
-    let (Some(snapshot), Some(BucketAddress { volume, bucket })) = (list.snapshots.first(), address) else {
-        return Ok(());
+    let request = om::GetContentSummary { bucket: address.cloned(), ..Default::default() };
+    let of_directories = at.client.content_summary(&at.context(), request).await?.snapshots;
+    let what = match list.snapshots.first() {
+        Some(snapshot) => format!("snapshot `{}`", snapshot.name),
+        None if of_directories != 0 => "snapshots of directories".to_owned(),
+        None => return Ok(()),
     };
-    let text = format!("bucket `/{volume}/{bucket}` has snapshot `{}`: delete its snapshots first", snapshot.name);
+    let BucketAddress { volume, bucket } = address.cloned().unwrap_or_default();
+    let text = format!("bucket `/{volume}/{bucket}` has {what}: delete its snapshots first");
     Err(Error::new(ErrorCode::BucketNotEmpty, text).context("nothing was deleted").into())
 }
 

@@ -292,8 +292,11 @@ impl FileSystem {
         }
     }
 
-    /// Deletes all that is in a directory.
+    /// Deletes all that is in a directory; nothing where snapshots would keep a part of it.
     async fn empty(&self, ctx: &CallContext, place: &Place) -> Result<(), Error> {
+        if self.summary(ctx, place).await?.used.snapshots != 0 {
+            return Err(Error::new(ErrorCode::ContainsSnapshot, "directories in it have snapshots: delete them first"));
+        }
         loop {
             let page = self.list(ctx, place, b"", 1000).await?;
             for entry in &page.entries {

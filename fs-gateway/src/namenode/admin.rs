@@ -140,7 +140,7 @@ pub async fn set_quota(call: &Call, request: SetQuotaRequest) -> Answer<Void> {
         let update = UpdateBucket { address: Some(bucket), quota_names, quota_bytes, ..UpdateBucket::default() };
         call.fs.client().update_bucket(&call.ctx, update).await?;
     } else {
-        let update = UpdateDirectory { bucket: Some(bucket), path, quota_names, quota_bytes };
+        let update = UpdateDirectory { bucket: Some(bucket), path, quota_names, quota_bytes, snapshottable: None };
         call.fs.client().update_directory(&call.ctx, update).await.map_err(|error| Fault::at(error, &src))?;
     }
     Ok(Void {})

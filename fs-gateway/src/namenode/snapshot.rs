@@ -1,8 +1,11 @@
-//! Snapshots, which are of buckets here: a bucket's root is the directory that can have them, and always could.
+//! Snapshots of directories. Those of a bucket's root are the bucket's, and are always allowed.
 
+use bytes::Bytes;
 use ozone_client::fs::path::Place;
+use ozone_client::fs::status::FileStatus;
 use ozone_client::proto::om::v1::{
-    BucketAddress, CreateSnapshot, DeleteSnapshot, DiffEntry, DiffKind, DiffSnapshots, RenameSnapshot,
+    BucketAddress, CreateSnapshot, DeleteSnapshot, DiffEntry, DiffKind, DiffSnapshots, ListSnapshottable,
+    RenameSnapshot, Snapshottable, UpdateDirectory,
 };
 
 use super::{Call, describe};
@@ -13,64 +16,84 @@ use crate::hadoop::{
     SnapshottableDirectory, Src, Void,
 };
 
-/// LIMIT: entries of a report; a longer one is `ozone sh snapshot diff`'s.
+/// LIMIT: entries of a list or report; a longer report is `ozone sh snapshot diff`'s.
 const ENTRIES_MAX: usize = 100_000;
 const PAGE: u32 = 1000;
 /// Snapshots that a directory may have, as HDFS says it.
 const QUOTA: u32 = 65_536;
 
-/// The bucket of a path that is its root.
-fn bucket(call: &Call, path: &str) -> Answer<BucketAddress> {
-    match call.place(path)? {
-        Place::In(bucket, rest) if rest.is_empty() => Ok(bucket),
-        _ => {
-            let text = format!("Directory is not a snapshottable directory: {path}; the root of a bucket is");
-            Err(Fault::new(Exception::Snapshot, text))
-        }
+/// The bucket of a directory, and its path there.
+fn directory(place: Place) -> Answer<(BucketAddress, Bytes)> {
+    match place {
+        Place::In(bucket, path) => Ok((bucket, path)),
+        _ => Err(Fault::new(Exception::Snapshot, "only buckets and their directories can have snapshots")),
     }
 }
 
+/// The bucket of a directory's snapshot, and what the OM calls it: `DIR/NAME`.
+fn named(place: Place, name: &str) -> Answer<(Option<BucketAddress>, String)> {
+    // It would be one of another directory.
+    if name.contains('/') {
+        return Err(Fault::new(Exception::IllegalArgument, format!("Snapshot name cannot contain \"/\": {name}")));
+    }
+    let (bucket, path) = directory(place)?;
+    let slash = if path.is_empty() { "" } else { "/" };
+    Ok((Some(bucket), format!("{}{slash}{name}", String::from_utf8_lossy(&path))))
+}
+
+async fn set_allowed(call: &Call, src: &str, is_allowed: bool) -> Answer<Void> {
+    let (bucket, path) = directory(call.place_to("allow or disallow snapshots of", src).await?)?;
+    if !path.is_empty() {
+        let update =
+            UpdateDirectory { bucket: Some(bucket), path, snapshottable: Some(is_allowed), ..Default::default() };
+        call.fs.client().update_directory(&call.ctx, update).await.map_err(|error| Fault::at(error, src))?;
+    } else if !is_allowed {
+        let text = format!("{src}: the root of a bucket can always have snapshots");
+        return Err(Fault::new(Exception::Unsupported, text));
+    }
+    Ok(Void {})
+}
+
 pub async fn allow(call: &Call, request: Src) -> Answer<Void> {
-    bucket(call, &request.src).map(|_| Void {})
+    set_allowed(call, &request.src, true).await
 }
 
 pub async fn disallow(call: &Call, request: Src) -> Answer<Void> {
-    bucket(call, &request.src)?;
-    Err(Fault::new(Exception::Unsupported, format!("{}: the root of a bucket can always have snapshots", request.src)))
+    set_allowed(call, &request.src, false).await
 }
 
 pub async fn create(call: &Call, request: CreateSnapshotRequest) -> Answer<CreateSnapshotResponse> {
     let CreateSnapshotRequest { snapshot_root, snapshot_name } = request;
-    let address = bucket(call, &snapshot_root)?;
     let now_ms = call.gateway.env.clock.now_ms();
     let name = snapshot_name.filter(|name| !name.is_empty()).unwrap_or_else(|| format!("s{now_ms}"));
-    let made = call.fs.client().create_snapshot(&call.ctx, CreateSnapshot { bucket: Some(address), name }).await?;
-    Ok(CreateSnapshotResponse {
-        snapshot_path: format!("{}/.snapshot/{}", snapshot_root.trim_end_matches('/'), made.name),
-    })
+    let snapshot_path = format!("{}/.snapshot/{name}", snapshot_root.trim_end_matches('/'));
+    let (bucket, name) = named(call.place_to("create snapshot for", &snapshot_root).await?, &name)?;
+    call.fs.client().create_snapshot(&call.ctx, CreateSnapshot { bucket, name }).await?;
+    Ok(CreateSnapshotResponse { snapshot_path })
 }
 
 pub async fn delete(call: &Call, request: CreateSnapshotRequest) -> Answer<Void> {
-    let (address, name) = (bucket(call, &request.snapshot_root)?, request.snapshot_name.unwrap_or_default());
-    call.fs.client().delete_snapshot(&call.ctx, DeleteSnapshot { bucket: Some(address), name }).await?;
+    let place = call.place_to("delete snapshot for", &request.snapshot_root).await?;
+    let (bucket, name) = named(place, request.snapshot_name())?;
+    call.fs.client().delete_snapshot(&call.ctx, DeleteSnapshot { bucket, name }).await?;
     Ok(Void {})
 }
 
 pub async fn rename(call: &Call, request: RenameSnapshotRequest) -> Answer<Void> {
     let RenameSnapshotRequest { snapshot_root, snapshot_old_name: name, snapshot_new_name: to } = request;
-    let address = bucket(call, &snapshot_root)?;
-    call.fs.client().rename_snapshot(&call.ctx, RenameSnapshot { bucket: Some(address), name, to }).await?;
+    let (bucket, name) = named(call.place_to("rename snapshot for", &snapshot_root).await?, &name)?;
+    call.fs.client().rename_snapshot(&call.ctx, RenameSnapshot { bucket, name, to }).await?;
     Ok(Void {})
 }
 
 pub async fn difference(call: &Call, request: SnapshotDiffRequest) -> Answer<SnapshotDiffResponse> {
     let SnapshotDiffRequest { snapshot_root, from_snapshot, to_snapshot } = request;
-    let address = bucket(call, &snapshot_root)?;
+    let (bucket, from) = named(call.place(&snapshot_root)?, &from_snapshot)?;
     let mut entries = Vec::new();
     loop {
         let wanted = DiffSnapshots {
-            bucket: Some(address.clone()),
-            from: from_snapshot.clone(),
+            bucket: bucket.clone(),
+            from: from.clone(),
             to: to_snapshot.clone(),
             skip: entries.len() as u64,
             limit: PAGE,
@@ -100,13 +123,30 @@ fn entry(entry: DiffEntry) -> SnapshotDiffEntry {
     SnapshotDiffEntry { fullpath: entry.path, modification_label: label.into(), target_path }
 }
 
-/// The root, where that is a bucket.
+/// Those of the bucket that `/` is, where it is one.
 pub async fn directories(call: &Call, _: Void) -> Answer<SnapshottableDirectoriesResponse> {
-    let root = call.place("/")?;
-    if !matches!(root, Place::In(..)) {
-        return Ok(SnapshottableDirectoriesResponse { list: None });
+    let Place::In(bucket, _) = call.place("/")? else { return Ok(SnapshottableDirectoriesResponse { list: None }) };
+    let (mut directories, mut start) = (Vec::new(), 0);
+    while directories.len() < ENTRIES_MAX {
+        let wanted = ListSnapshottable { bucket: Some(bucket.clone()), start };
+        let page = call.fs.client().list_snapshottable(&call.ctx, wanted).await?;
+        directories.extend(page.directories.into_iter().map(snapshottable));
+        if page.next == 0 {
+            return Ok(SnapshottableDirectoriesResponse { list: Some(SnapshottableDirectories { directories }) });
+        }
+        start = page.next;
     }
-    let dir_status = describe(&call.status(&root, "/").await?);
-    let root = SnapshottableDirectory { dir_status, snapshot_quota: QUOTA, ..Default::default() };
-    Ok(SnapshottableDirectoriesResponse { list: Some(SnapshottableDirectories { directories: vec![root] }) })
+    Err(Fault::new(Exception::Io, format!("more than {ENTRIES_MAX} snapshottable directories")))
+}
+
+fn snapshottable(found: Snapshottable) -> SnapshottableDirectory {
+    let status = FileStatus::from(found.info.unwrap_or_default());
+    let path = String::from_utf8_lossy(&status.name).into_owned();
+    let (parent, name) = path.rsplit_once('/').unwrap_or(("", path.as_str()));
+    SnapshottableDirectory {
+        dir_status: describe(&FileStatus { name: name.to_owned().into(), ..status }),
+        snapshot_quota: QUOTA,
+        snapshot_number: found.snapshots,
+        parent_fullpath: if path.is_empty() { Bytes::new() } else { format!("/{parent}").into() },
+    }
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use ozone_common::acl::{ACL_LENGTH_MAX, Entry, Right, Rights, Scope, Subject};
 use ozone_common::id::BucketId;
-use ozone_common::name::{KeyName, VolumeName};
+use ozone_common::name::{KeyName, VolumeName, split_snapshot};
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, om_response::Op};
@@ -22,6 +22,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 use super::command::{Address, Caller, VersionId};
 use super::condition::no_key;
 use super::place::Directory;
+use super::snapshottable::Snapshottable;
 use super::tx::{Tx, find_bucket, find_own_bucket, no_volume};
 use super::{Stop, link, snapshot, tenant, tree, version};
 use crate::tables::acl::{self, AclRow, PrefixRow};
@@ -215,19 +216,23 @@ fn find(
     if let Some(version) = version {
         return Ok(version::find(view, bucket, key.as_bytes(), version)?.and_then(|found| found.row));
     }
-    let found = snapshot::resolve(view, bucket, key.as_bytes()).and_then(|(moment, begin)| match begin {
-        begin if begin == key.as_bytes().len() => Ok(None),
-        begin => tree::find_either(view, bucket, &key.as_bytes()[begin..], moment),
+    let found = snapshot::resolve(view, bucket, key.as_bytes()).and_then(|at| {
+        match Snapshottable::of_folder(view, bucket, key.as_bytes())? {
+            // `.snapshot` is guarded as its directory is; the bucket's own has no list.
+            Some(of) => Ok(Some(of.row).filter(|row| row.directory != 0)),
+            None if at.path.is_empty() => Ok(None),
+            None => Ok(tree::find_either(view, bucket, &at.path, at.moment)?.map(|entry| entry.row)),
+        }
     });
     match found {
-        Ok(found) => Ok(found.map(|entry| entry.row)),
+        Ok(found) => Ok(found),
         // The operation says what is wrong with the name.
         Err(Stop::Refused(_)) => Ok(None),
         Err(stop) => Err(stop),
     }
 }
 
-/// The row of the longest prefix that has one, of a key as it is called behind a snapshot's name. A directory is below the prefix of its own name.
+/// The row of the longest prefix that has one, of a key as it is called without `.snapshot/NAME/`. A directory is below the prefix of its own name.
 fn governing(
     view: &dyn Read,
     bucket: &BucketRow,
@@ -237,12 +242,15 @@ fn governing(
     if bucket.prefixes == 0 {
         return Ok(None);
     }
-    let begin = match snapshot::resolve(view, bucket, key.as_bytes()) {
-        Ok((_, begin)) => begin,
-        Err(Stop::Refused(_)) => 0,
+    let is_past = match snapshot::resolve(view, bucket, key.as_bytes()) {
+        Ok(at) => at.moment.is_some(),
+        Err(Stop::Refused(_)) => false,
         Err(stop) => return Err(stop),
     };
-    let mut path = key.as_bytes()[begin..].to_vec();
+    let mut path = match split_snapshot(key.as_bytes()) {
+        Some((directory, _, rest)) if is_past => [directory, rest].concat(),
+        _ => key.as_bytes().to_vec(),
+    };
     if !path.ends_with(b"/") && find(view, bucket, key, version)?.is_some_and(|row| row.directory != 0) {
         path.push(b'/');
     }

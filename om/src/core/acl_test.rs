@@ -4,7 +4,6 @@ use bytes::Bytes;
 use ozone_common::ErrorCode;
 use ozone_common::acl::{Entry, Right};
 use ozone_common::id::BucketId;
-use ozone_common::name::BucketName;
 use ozone_proto::om::v1::{self as om, om_request::Op, om_response::Op as Reply};
 
 use super::acl::{get, require};
@@ -275,7 +274,7 @@ fn detours_are_judged_like_the_straight_way() {
     for key in [&b"secret/f"[..], b"open/f"] {
         world.run(Command::CommitKey(put(ledger.clone(), key, "alice", "bytes"))).unwrap();
     }
-    let snapshot = BucketName::new("then").unwrap();
+    let snapshot = "then".to_owned();
     world.run(Command::CreateSnapshot { address: ledger.clone(), by: by("alice"), name: snapshot }).unwrap();
     world.apply(0);
     let may = |user: &str, address: &Address, key: &[u8], right| {

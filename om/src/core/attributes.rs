@@ -76,7 +76,6 @@ fn changed(row: AttributesRow, set: &SetAttributes) -> Result<AttributesRow, Err
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use ozone_common::name::BucketName;
 
     use super::*;
     use crate::core::command::{Caller, Command, Layout};
@@ -105,7 +104,7 @@ mod tests {
         let first = SetAttributes { mode: Some(0), group: Some("dev".into()), extended, ..none.clone() };
         world.run(Command::SetAttributes(first)).unwrap();
         let by = Caller { user: "o".into(), ..Caller::default() };
-        let snapshot = Command::CreateSnapshot { address: at.clone(), by, name: BucketName::new("then").unwrap() };
+        let snapshot = Command::CreateSnapshot { address: at.clone(), by, name: "then".into() };
         world.run(snapshot).unwrap();
         let second = SetAttributes {
             owner: Some("alice".into()),

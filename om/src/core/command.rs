@@ -313,14 +313,14 @@ pub enum Command {
         /// For so long.
         silent_ms: u64,
     },
-    /// Makes a snapshot of a bucket.
+    /// Makes a snapshot of a bucket, or of a directory: then its name is `DIR/NAME`, here and below.
     CreateSnapshot {
         /// Its bucket.
         address: Address,
         /// Who asks.
         by: Caller,
         /// Its name.
-        name: BucketName,
+        name: String,
     },
     /// Gives a snapshot up.
     DeleteSnapshot {
@@ -339,8 +339,8 @@ pub enum Command {
         by: Caller,
         /// Its name.
         name: String,
-        /// The new one.
-        to: BucketName,
+        /// The new one, without the directory.
+        to: String,
     },
     /// Frees what only the first snapshot in `deleted_snapshot` showed.
     ReclaimSnapshot {

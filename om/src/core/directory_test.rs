@@ -1,10 +1,13 @@
 //! What single directories can have of their own.
 
-use ozone_common::ErrorCode;
+use ozone_common::acl::Right;
+use ozone_common::id::DirectoryId;
+use ozone_common::{Error, ErrorCode};
+use ozone_proto::om::v1 as om;
 
-use super::command::{Address, Caller, Change, Command, Layout, Rename, UpdateDirectory};
+use super::command::{AclChange, Address, Caller, Change, Command, Layout, Need, Object, Rename, UpdateDirectory};
 use super::test_support::{World, address, bucket, delete, directory, name, put};
-use super::{invariants, stat};
+use super::{acl, invariants, list, read, snapshot, snapshottable, stat};
 
 fn at() -> Address {
     address(&("vol".into(), "buc".into()))
@@ -53,7 +56,13 @@ fn remove(path: &str, to_trash: bool) -> Command {
 }
 
 fn unchanged(path: &str) -> UpdateDirectory {
-    UpdateDirectory { address: at(), path: name(path.as_bytes()), quota_bytes: None, quota_names: None }
+    UpdateDirectory {
+        address: at(),
+        path: name(path.as_bytes()),
+        quota_bytes: None,
+        quota_names: None,
+        snapshottable: None,
+    }
 }
 
 fn quota(path: &str, quota_names: Option<u64>, quota_bytes: Option<u64>) -> Command {
@@ -93,4 +102,155 @@ fn a_quota_moves_and_ends_with_its_directory() {
     }
     done(world, remove("up/d", false));
     done(world, write("up/d/e/f", "more than nine"));
+}
+
+fn allow(path: &str, is_allowed: bool) -> Command {
+    Command::UpdateDirectory(UpdateDirectory { snapshottable: Some(is_allowed), ..unchanged(path) })
+}
+
+fn take(name: &str) -> Command {
+    Command::CreateSnapshot { address: at(), by: user("alice"), name: name.into() }
+}
+
+fn give_up(name: &str) -> Command {
+    Command::DeleteSnapshot { address: at(), by: user("alice"), name: name.into() }
+}
+
+fn reclaim(world: &mut World) {
+    for _ in 0..5 {
+        done(world, Command::ReclaimDirectory { limit: 100 });
+        done(world, Command::ReclaimSnapshot { limit: 100 });
+    }
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+fn cat(world: &World, path: &str) -> Result<String, ErrorCode> {
+    let key = name(path.as_bytes());
+    let found = read::find_key(&world.store, &at(), &key, read::Wanted::default());
+    let found = found.map_err(|stop| Error::from(stop).code)?;
+    Ok(text(&read::describe_key(&world.store, &key, &found, true).unwrap().inline.unwrap()))
+}
+
+fn names(page: om::KeyList) -> Vec<String> {
+    page.keys.iter().map(|info| text(&info.key)).collect()
+}
+
+#[test]
+fn a_snapshot_shows_its_directory_alone_wherever_that_goes() {
+    let world = &mut world(&["up/d/a", "up/d/e/b", "up/d2/c"]);
+    refused(world, take("up/d/s1"), ErrorCode::NotSnapshottable);
+    refused(world, by("bob", allow("up/d", true)), ErrorCode::PermissionDenied);
+    done(world, allow("up/d", true));
+    let bobs = Command::CreateSnapshot { address: at(), by: user("bob"), name: "up/d/s1".into() };
+    refused(world, bobs, ErrorCode::PermissionDenied);
+    for command in [take("s1"), take("up/d/s1"), write("up/d/a", "new"), rename("up/d", "n"), take("n/s2")] {
+        done(world, command);
+    }
+    refused(world, take("n/s1"), ErrorCode::SnapshotAlreadyExists);
+    for command in [remove("up", false), remove("n/e", false), give_up("s1")] {
+        done(world, command);
+    }
+    reclaim(world);
+    assert_eq!(cat(world, "n/.snapshot/s1/a").unwrap(), "up/d/a");
+    assert_eq!(cat(world, "n/.snapshot/s1/e/b").unwrap(), "up/d/e/b");
+    assert_eq!(cat(world, "n/.snapshot/s2/a").unwrap(), "new");
+    for path in [".snapshot/s1/up/d2/c", "n/.snapshot/s1", "n/.snapshot/s3/a"] {
+        assert_eq!(cat(world, path), Err(ErrorCode::KeyNotFound), "{path}");
+    }
+    for command in [write("n/.snapshot/s1/a", ""), remove("n/.snapshot/s1", false), rename("n/a", "n/.snapshot")] {
+        refused(world, command, ErrorCode::InvalidPath);
+    }
+    let ls = |path: &str, after: &str| {
+        names(stat::list(&world.store, &at(), Some(&name(path.as_bytes())), after.as_bytes(), 0).unwrap())
+    };
+    assert_eq!(ls("n/.snapshot", ""), ["s1/", "s2/"]);
+    assert_eq!(ls("n/.snapshot", "s1/"), ["s2/"]);
+    assert_eq!(ls("n/.snapshot/s1", ""), ["a", "e/"]);
+    let keys = |prefix: &'static str, after: &'static str| {
+        let request = om::ListKeys { prefix: prefix.into(), start_after: after.into(), ..Default::default() };
+        names(list::keys(&world.store, &at(), &request).unwrap())
+    };
+    assert_eq!(keys("n/.snapshot/s1/", "n/.snapshot/s1/"), ["n/.snapshot/s1/a", "n/.snapshot/s1/e/b"]);
+    assert!(keys("n/.snapshot/s1", "").is_empty());
+}
+
+#[test]
+fn nothing_deletes_a_directory_that_has_snapshots() {
+    let world = &mut world(&["up/d/a", "other/b", ".Trash/c"]);
+    // S3 makes it implicit, and then empties it.
+    for command in [allow("up/d", true), take("up/d/s1"), delete(at(), b"up/d/"), delete(at(), b"up/d/a")] {
+        done(world, command);
+    }
+    for command in [
+        remove("up/d", false),
+        remove("up", false),
+        remove("up", true),
+        rename("up", ".Trash/up"),
+        rename("other", "up/d"),
+        delete(at(), b"up/d/"),
+        allow("up/d", false),
+    ] {
+        refused(world, command, ErrorCode::ContainsSnapshot);
+    }
+    let keys = vec![Ok((name(b"up/d/"), None)), Ok((name(b"other/b"), None))];
+    done(world, Command::DeleteKeys { address: at(), keys, bypass: false });
+    assert_eq!(cat(world, "other/b"), Err(ErrorCode::KeyNotFound));
+    assert_eq!(cat(world, "up/d/.snapshot/s1/a").unwrap(), "up/d/a");
+    let counts = |world: &World| -> Vec<u32> {
+        let page = snapshottable::list(&world.store, &at(), DirectoryId::ROOT).unwrap();
+        page.directories.iter().map(|directory| directory.snapshots).collect()
+    };
+    assert_eq!(counts(world), [0, 1]);
+    done(world, give_up("up/d/s1"));
+    done(world, remove("up", false));
+    assert_eq!(counts(world), [0]);
+    reclaim(world);
+}
+
+#[test]
+fn a_comparison_ends_at_the_directory() {
+    let world = &mut world(&["d/a", "d/b", "d/e/c", "out/x"]);
+    for command in [
+        allow("d", true),
+        take("d/s1"),
+        write("d/a", "new"),
+        rename("d/b", "d/r"),
+        rename("d/e", "out/e"),
+        write("out/e/c", "new"),
+        rename("out/x", "d/x"),
+        rename("d", "n"),
+    ] {
+        done(world, command);
+    }
+    let request = om::DiffSnapshots { from: "n/s1".into(), ..Default::default() };
+    let entries = snapshot::diff(&world.store, &at(), &request).unwrap().entries;
+    let tell = |entry: &om::DiffEntry| format!("{:?} {}>{}", entry.kind(), text(&entry.path), text(&entry.target));
+    assert_eq!(
+        entries.iter().map(tell).collect::<Vec<_>>(),
+        ["Deleted e>", "Renamed b>r", "Created x>", "Modified a>"]
+    );
+}
+
+#[test]
+fn a_snapshot_is_no_way_round_the_lists_of_rights() {
+    let world = &mut world(&["d/open", "d/private", "d/secret/f"]);
+    for (object, entry) in [
+        (Object::Volume(at().volume), "user:bob:r"),
+        (Object::Bucket(at()), "user:bob:r"),
+        (Object::Key(at(), name(b"d/open"), None), "user:bob:r"),
+        (Object::Key(at(), name(b"d/secret/f"), None), "user:bob:r"),
+        (Object::Prefix(at(), name(b"d/secret/")), "user:carol:r"),
+    ] {
+        done(world, Command::ChangeAcl { object, change: AclChange::Add(vec![entry.parse().unwrap()]) });
+    }
+    done(world, allow("d", true));
+    done(world, take("d/s1"));
+    for rest in ["", "/s1", "/s1/open", "/s1/private", "/s1/secret/f"] {
+        let object = Object::Key(at(), name(format!("d/.snapshot{rest}").as_bytes()), None);
+        let outcome = acl::require(&world.store, &user("bob"), &Need { object, right: Right::Read });
+        assert_eq!(outcome.is_ok(), rest == "/s1/open", "{rest}");
+    }
 }

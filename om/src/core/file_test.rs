@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use ozone_common::ErrorCode;
 use ozone_common::id::{BucketId, GrantId};
-use ozone_common::name::BucketName;
 use ozone_common::replication::Replication;
 use ozone_consensus::overlay::View;
 use ozone_proto::common::v1::Block;
@@ -292,7 +291,7 @@ impl Test {
             self.expect("snapshot", Command::DeleteSnapshot { address, by, name: at }, None);
             return;
         }
-        let new = BucketName::new(&*at).unwrap();
+        let new = at.clone();
         self.expect("snapshot", Command::CreateSnapshot { address, by, name: new }, None);
         self.model.files.values_mut().for_each(|file| file.shown = file.blocks.len());
         self.model.snapshots.insert(at, self.model.files.clone());

@@ -4,6 +4,7 @@
 //! - *granted once*: what is used in a live grant is referred to or freed, and no two live grants have a block in common;
 //! - *usage*: counters of buckets and directories equal a recount, and only a directory that is there has quotas beside them;
 //! - *history*: every row that was there once is shown by a snapshot, or waits to be freed;
+//! - *snapshots*: a directory that has some may have them and is reached, and their moments are the bucket's;
 //! - *versions*: a key that is not there has a delete marker as its latest version, if it has any;
 //! - *tree*: every directory is reached from its bucket's own, or waits to be freed, and no implicit one is empty;
 //! - *no orphans*: part rows belong to an upload under way, a completed key or a queued delete; inline values to a key;
@@ -32,7 +33,7 @@ use crate::tables::open::{self, HolderRow, OpenRow};
 use crate::tables::part::{self, PartRow};
 use crate::tables::past::{self, PastRow};
 use crate::tables::setting;
-use crate::tables::snapshot;
+use crate::tables::snapshot::{self, Scope, SnapshotRow};
 use crate::tables::upload::{self, UploadRow};
 use crate::tables::usage::{self, UsageRow};
 use crate::tables::version::{self, VersionRow};
@@ -49,6 +50,7 @@ pub fn check(view: &dyn Read) -> Result<Vec<String>> {
     check.keys(view)?;
     check.parts(view)?;
     check.queues(view)?;
+    check.snapshots(view)?;
     check.counters(view)?;
     check.names(view)?;
     check.leases(view)?;
@@ -218,6 +220,33 @@ impl Check {
                 }
                 self.content(view, bucket, &name, &row)?;
             }
+        }
+        Ok(())
+    }
+
+    /// Snapshots of single directories.
+    fn snapshots(&mut self, view: &dyn Read) -> Result<()> {
+        for (row_key, _) in rows(view, snapshot::ALLOWED)? {
+            let (bucket, directory) = usage::split(&row_key)?;
+            let at = (bucket.get(), directory.get());
+            if !self.parents.contains_key(&at) && !self.is_detached(at) {
+                self.broken.push(format!("directory {at:?} may have snapshots, and is not there"));
+            }
+        }
+        for (row_key, row_value) in rows(view, snapshot::OF_DIRECTORIES)? {
+            let (id, rest) = split_u64(snapshot::OF_DIRECTORIES, &row_key)?;
+            let (directory, name) = split_u64(snapshot::OF_DIRECTORIES, rest)?;
+            let SnapshotRow { moment, .. } = decode(snapshot::OF_DIRECTORIES, row_value)?;
+            let scope = Scope { bucket: BucketId(id), directory: DirectoryId(directory) };
+            if !scope.is_allowed(view)? || self.is_detached((id, directory)) {
+                self.broken.push(format!("{scope:?} has a snapshot, and is deleted or may have none"));
+            }
+            let last = bucket::by_id(view, scope.bucket)?.map_or(0, |row| row.last_snapshot);
+            let named = view.get(snapshot::NAMES, &snapshot::name_key(scope.bucket, moment))?;
+            if last < moment || named.as_deref() != Some(name) {
+                self.broken.push(format!("the bucket does not keep moment {moment} for {scope:?}"));
+            }
+            self.count(id, directory, &UsageRow { snapshots: 1, ..UsageRow::default() });
         }
         Ok(())
     }

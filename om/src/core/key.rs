@@ -269,7 +269,11 @@ pub(super) fn delete_many(
                         Ok(om::KeyDeleted::default())
                     }
                     (Ok(()), None) => match find_object(tx.view, &bucket, key.as_bytes(), None) {
-                        Ok(existing) if seen.insert(key.clone()) => Ok(remove(tx, &bucket, &key, existing)?),
+                        Ok(existing) if seen.insert(key.clone()) => match remove(tx, &bucket, &key, existing) {
+                            // Nothing was changed, so the other keys can still go.
+                            Err(Stop::Refused(error)) if error.code == ErrorCode::ContainsSnapshot => Err(error),
+                            removed => Ok(removed?),
+                        },
                         Ok(_) => Ok(om::KeyDeleted::default()),
                         Err(Stop::Refused(error)) => Err(error),
                         Err(stop) => return Err(stop),

@@ -43,7 +43,6 @@ pub(super) fn follow(view: &dyn Read, address: &Address) -> Result<(Option<Addre
 #[cfg(test)]
 mod tests {
     use ozone_common::ErrorCode;
-    use ozone_common::name::BucketName;
     use ozone_proto::om::v1 as om;
 
     use crate::core::command::*;
@@ -84,7 +83,7 @@ mod tests {
             Err(ErrorCode::QuotaExceeded),
             "the bucket's quota holds through links"
         );
-        let snapshot = BucketName::new("monday").unwrap();
+        let snapshot = "monday".to_owned();
         let snapshot = Command::CreateSnapshot { address: chain.clone(), by: by.clone(), name: snapshot };
         world.run(snapshot).unwrap();
         world.apply(0);

@@ -139,18 +139,23 @@ pub(crate) fn keys(view: &dyn Read, address: &Address, request: &om::ListKeys) -
     let bucket = find_bucket(view, address)?;
     let om::ListKeys { prefix, delimiter, start_after, .. } = request;
     let limit = page_limit(request.limit);
-    let (moment, begin) = match snapshot::resolve(view, &bucket, prefix) {
+    let snapshot::Resolved { moment, path, rest_length } = match snapshot::resolve(view, &bucket, prefix) {
         Err(Stop::Refused(_)) => return Ok(om::KeyList::default()),
         resolved => resolved?,
     };
     // Within a snapshot names are those of then, and are answered as they were asked for.
-    let (above, prefix) = (prefix.slice(..begin), &prefix[begin..]);
-    let whole = |name: Bytes| if above.is_empty() { name } else { [&above[..], &name].concat().into() };
+    let (above, root) = (prefix.slice(..prefix.len() - rest_length), &path[..path.len() - rest_length]);
+    if !root.is_empty() && !root.ends_with(b"/") {
+        // As a prefix it would match the directory's neighbours, which its snapshot does not show.
+        return Ok(om::KeyList::default());
+    }
+    let whole = |name: Bytes| if above.is_empty() { name } else { [&above[..], &name[root.len()..]].concat().into() };
     let marker = match start_after.strip_prefix(&above[..]) {
-        Some(marker) => marker,
-        None if start_after < &above => &[],
+        Some(marker) => [root, marker].concat(),
+        None if start_after < &above => Vec::new(),
         None => return Ok(om::KeyList::default()),
     };
+    let (prefix, marker) = (&path[..], &marker[..]);
     let behind = common_prefix(marker, prefix, delimiter).map(prefix_end);
     let from = match &behind {
         Some(None) => return Ok(om::KeyList::default()),

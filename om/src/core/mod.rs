@@ -35,6 +35,7 @@ mod secret;
 pub(crate) mod setting;
 mod shard;
 pub(crate) mod snapshot;
+pub(crate) mod snapshottable;
 pub(crate) mod stat;
 pub(crate) mod tenant;
 pub(crate) mod trash;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use ozone_common::env::Rng;
 use ozone_common::id::{BlockId, BucketId, ContainerId, GrantId};
 use ozone_common::limits::PART_LENGTH_MIN;
-use ozone_common::name::{BucketName, KeyName, VolumeName};
+use ozone_common::name::{KeyName, VolumeName};
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
 use ozone_consensus::overlay::View;
@@ -272,7 +272,7 @@ impl Test {
             return;
         }
         let want = self.missing(&at).or_else(|| known.then_some(ErrorCode::SnapshotAlreadyExists));
-        let new = BucketName::new(&*name).unwrap();
+        let new = name.clone();
         let outcome = self.run(Command::CreateSnapshot { address: address(&at), by, name: new });
         if self.expect("snapshot", &outcome, want) {
             let keys = self.model.buckets[&at].keys.clone();

@@ -185,9 +185,9 @@ pub(crate) fn find_key(view: &dyn Read, address: &Address, name: &KeyName, wante
             })?)
         }
         None => {
-            let (moment, begin) = snapshot::resolve(view, &bucket, name.as_bytes())?;
+            let snapshot::Resolved { moment, path, .. } = snapshot::resolve(view, &bucket, name.as_bytes())?;
             is_past = moment.is_some();
-            match find_object(view, &bucket, &name.as_bytes()[begin..], moment)? {
+            match find_object(view, &bucket, &path, moment)? {
                 Some(entry) => Some(VersionRow::current(entry.row)),
                 None if wanted.markers && bucket.versioning() != Versioning::Off => {
                     tables::version::latest(view, BucketId(bucket.id), name.as_bytes())?

@@ -2,27 +2,31 @@
 //!
 //! `.snapshot/NAME/…` before a key names it as it was. What only a deleted snapshot showed is freed in the background: that is what left between it and the
 //! next one, which the journal lists; so the work follows the changes, not the bucket.
+//!
+//! A snapshot of a directory is such a moment too, of which only that directory is shown. It is called `DIR/NAME`, and seen at `DIR/.snapshot/NAME/…`.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::limits::{KEY_LENGTH_MAX, LIST_LIMIT_MAX, SNAPSHOT_COUNT_MAX};
-use ozone_common::name::BucketName;
+use ozone_common::name::split_snapshot;
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Direction, Read};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::command::{Address, Caller};
 use super::history::{Moment, directory_path, is_shown, row_at};
+use super::snapshottable::Snapshottable;
 use super::tx::{Tx, empty, find_bucket};
-use super::{Hint, Stop};
+use super::{Hint, Stop, trash};
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::meta::{self, Fact};
 use crate::tables::past::{self, PastRow};
-use crate::tables::snapshot::{self, ChangeRow, DeletedSnapshotRow, SnapshotRow};
+use crate::tables::snapshot::{self, ChangeRow, DeletedSnapshotRow, Scope, SnapshotRow};
 use crate::tables::{decode, deleted, encode};
 
 /// What paths into snapshots begin with.
@@ -33,18 +37,42 @@ fn no_snapshot(address: &Address, name: &str) -> Stop {
         .into()
 }
 
-/// Takes a path apart that may lead into a snapshot: its moment, and how many bytes of the path name it.
-pub(crate) fn resolve(view: &dyn Read, bucket: &BucketRow, path: &[u8]) -> Result<(Moment, usize), Stop> {
-    let Some(rest) = path.strip_prefix(FOLDER).filter(|_| bucket.last_snapshot != 0) else { return Ok((None, 0)) };
-    let end = rest.iter().position(|byte| *byte == b'/').unwrap_or(rest.len());
-    let row = std::str::from_utf8(&rest[..end]).ok().map(|name| snapshot::get(view, BucketId(bucket.id), name));
-    match row.transpose()?.flatten() {
-        Some(row) => Ok((Some(row.moment), (FOLDER.len() + end + 1).min(path.len()))),
-        None => {
-            Err(Error::new(ErrorCode::KeyNotFound, format!("`{}` is in no snapshot", String::from_utf8_lossy(path)))
-                .into())
+/// Where a path leads that may be one into a snapshot.
+pub(crate) struct Resolved<'a> {
+    pub moment: Moment,
+    /// What it was called in the bucket at that moment.
+    pub path: Cow<'a, [u8]>,
+    /// Bytes at the end that both paths have in common: all that is behind the snapshot's name.
+    pub rest_length: usize,
+}
+
+/// Takes a path apart that may lead into a snapshot.
+pub(crate) fn resolve<'a>(view: &dyn Read, bucket: &BucketRow, path: &'a [u8]) -> Result<Resolved<'a>, Stop> {
+    if bucket.last_snapshot != 0
+        && let Some((directory, name, rest)) = split_snapshot(path)
+        && !name.is_empty()
+        && let Some(Snapshottable { scope, .. }) = Snapshottable::find(view, bucket, directory)?
+    {
+        let missing =
+            || Error::new(ErrorCode::KeyNotFound, format!("`{}` is in no snapshot", String::from_utf8_lossy(path)));
+        let name = std::str::from_utf8(name).map_err(|_| missing())?;
+        let moment = scope.get(view, name)?.ok_or_else(missing)?.moment;
+        let mut then = root_at(view, scope, moment)?;
+        then.extend_from_slice(rest);
+        // The directory itself ends in a slash only where it was asked for with one.
+        if rest.is_empty() && !path.ends_with(b"/") {
+            then.pop();
         }
+        return Ok(Resolved { moment: Some(moment), path: Cow::Owned(then), rest_length: rest.len() });
     }
+    Ok(Resolved { moment: None, path: Cow::Borrowed(path), rest_length: path.len() })
+}
+
+/// The path that a snapshot's directory had at a moment, with the slash at its end.
+fn root_at(view: &dyn Read, scope: Scope, moment: u64) -> Result<Vec<u8>, Stop> {
+    let path = directory_path(view, scope.bucket, scope.directory, moment)?;
+    // A read that does not hold the store still may meet the deletion of the snapshot.
+    path.ok_or_else(|| Error::new(ErrorCode::KeyNotFound, "the snapshot's directory is not there").into())
 }
 
 /// Refuses a new key that is too long, or that a snapshot's path would hide.
@@ -58,8 +86,11 @@ pub(super) fn check_name(bucket: &BucketRow, key: &[u8]) -> Result<(), Error> {
 
 /// Refuses a path into a snapshot.
 pub(super) fn check_changeable(bucket: &BucketRow, key: &[u8]) -> Result<(), Error> {
-    let reserved = bucket.last_snapshot != 0 || bucket.layout() == Layout::FileSystemOptimized;
-    if reserved && (key.starts_with(FOLDER) || key == &FOLDER[..FOLDER.len() - 1]) {
+    let is_reserved = match bucket.layout() {
+        Layout::FileSystemOptimized => split_snapshot(key).is_some(),
+        Layout::ObjectStore => bucket.last_snapshot != 0 && matches!(split_snapshot(key), Some(([], ..))),
+    };
+    if is_reserved {
         return Err(Error::new(ErrorCode::InvalidPath, "`.snapshot` is where snapshots are seen, which never change"));
     }
     Ok(())
@@ -74,13 +105,14 @@ fn describe(address: &Address, name: &str, row: &SnapshotRow) -> om::SnapshotInf
     }
 }
 
-/// Makes a snapshot: the bucket as it is now.
-pub(super) fn create(tx: &mut Tx<'_>, address: &Address, by: &Caller, name: &BucketName) -> Result<Op, Stop> {
+/// Makes a snapshot: the bucket or directory as it is now.
+pub(super) fn create(tx: &mut Tx<'_>, address: &Address, by: &Caller, whole: &str) -> Result<Op, Stop> {
     let mut row = tx.bucket(address)?;
-    by.require_owner(&row.owner, format_args!("bucket `{address}`"))?;
-    let id = BucketId(row.id);
-    if snapshot::get(tx.view, id, name.as_str())?.is_some() {
-        let text = format!("bucket `{address}` has a snapshot `{name}` already");
+    let (of, name) = Snapshottable::of_name(tx.view, &row, whole)?;
+    of.require_owner(by, &row, address)?;
+    let (id, scope) = (BucketId(row.id), of.scope);
+    if scope.get(tx.view, name)?.is_some() {
+        let text = format!("bucket `{address}` has a snapshot `{whole}` already");
         return Err(Error::new(ErrorCode::SnapshotAlreadyExists, text).into());
     }
     let count = meta::get(tx.view, Fact::Snapshots)?;
@@ -95,25 +127,32 @@ pub(super) fn create(tx: &mut Tx<'_>, address: &Address, by: &Caller, name: &Buc
             format!("bucket `{address}` has keys below `.snapshot/`, where snapshots are seen: rename them first");
         return Err(Error::new(ErrorCode::InvalidPath, text).into());
     }
+    if scope.directory != DirectoryId::ROOT && trash::has(whole.as_bytes()) {
+        let text = "a snapshot in the trash would keep it from being emptied";
+        return Err(Error::new(ErrorCode::NotSnapshottable, text).into());
+    }
+    of.count(tx, 1)?;
     let new = SnapshotRow { moment: tx.stamp.sequence, created_ms: tx.stamp.now_ms };
-    tx.batch.put(snapshot::TABLE, snapshot::key(id, name.as_str()), encode(&new));
-    tx.batch.put(snapshot::NAMES, snapshot::name_key(id, new.moment), Bytes::copy_from_slice(name.as_str().as_bytes()));
+    tx.batch.put(scope.table(), scope.key(name), encode(&new));
+    tx.batch.put(snapshot::NAMES, snapshot::name_key(id, new.moment), Bytes::copy_from_slice(name.as_bytes()));
     meta::put(&mut tx.batch, Fact::Snapshots, count + 1);
     row.last_snapshot = new.moment;
     tx.put_bucket(&row)?;
-    Ok(Op::Snapshot(describe(address, name.as_str(), &new)))
+    Ok(Op::Snapshot(describe(address, whole, &new)))
 }
 
 /// Gives a snapshot up. Its name is free at once.
-pub(super) fn delete(tx: &mut Tx<'_>, address: &Address, by: &Caller, name: &str) -> Result<Op, Stop> {
+pub(super) fn delete(tx: &mut Tx<'_>, address: &Address, by: &Caller, whole: &str) -> Result<Op, Stop> {
     let mut row = tx.bucket(address)?;
-    by.require_owner(&row.owner, format_args!("bucket `{address}`"))?;
-    let id = BucketId(row.id);
-    let SnapshotRow { moment, .. } = snapshot::get(tx.view, id, name)?.ok_or_else(|| no_snapshot(address, name))?;
-    tx.batch.delete(snapshot::TABLE, snapshot::key(id, name));
+    let (of, name) = Snapshottable::of_name(tx.view, &row, whole)?;
+    of.require_owner(by, &row, address)?;
+    let (id, scope) = (BucketId(row.id), of.scope);
+    let SnapshotRow { moment, .. } = scope.get(tx.view, name)?.ok_or_else(|| no_snapshot(address, whole))?;
+    tx.batch.delete(scope.table(), scope.key(name));
     tx.batch.delete(snapshot::NAMES, snapshot::name_key(id, moment));
     let count = meta::get(tx.view, Fact::Snapshots)?;
     meta::put(&mut tx.batch, Fact::Snapshots, count.saturating_sub(1));
+    of.count(tx, -1)?;
     let queued = DeletedSnapshotRow { bucket: row.id, moment, done: Bytes::new() };
     tx.batch.put(snapshot::DELETED, deleted::key(tx.stamp.sequence).to_vec(), encode(&queued));
     tx.hints.push(Hint::DeletedSnapshots);
@@ -125,22 +164,24 @@ pub(super) fn delete(tx: &mut Tx<'_>, address: &Address, by: &Caller, name: &str
 }
 
 /// Gives a snapshot another name.
-pub(super) fn rename(tx: &mut Tx<'_>, address: &Address, by: &Caller, name: &str, to: &BucketName) -> Result<Op, Stop> {
+pub(super) fn rename(tx: &mut Tx<'_>, address: &Address, by: &Caller, whole: &str, to: &str) -> Result<Op, Stop> {
     let row = tx.bucket(address)?;
-    by.require_owner(&row.owner, format_args!("bucket `{address}`"))?;
-    let id = BucketId(row.id);
-    let found = snapshot::get(tx.view, id, name)?.ok_or_else(|| no_snapshot(address, name))?;
-    if name == to.as_str() {
-        return Ok(Op::Snapshot(describe(address, name, &found)));
+    let (of, name) = Snapshottable::of_name(tx.view, &row, whole)?;
+    of.require_owner(by, &row, address)?;
+    let (id, scope) = (BucketId(row.id), of.scope);
+    let found = scope.get(tx.view, name)?.ok_or_else(|| no_snapshot(address, whole))?;
+    if name == to {
+        return Ok(Op::Snapshot(describe(address, whole, &found)));
     }
-    if snapshot::get(tx.view, id, to.as_str())?.is_some() {
+    if scope.get(tx.view, to)?.is_some() {
         let text = format!("bucket `{address}` has a snapshot `{to}` already");
         return Err(Error::new(ErrorCode::SnapshotAlreadyExists, text).into());
     }
-    tx.batch.delete(snapshot::TABLE, snapshot::key(id, name));
-    tx.batch.put(snapshot::TABLE, snapshot::key(id, to.as_str()), encode(&found));
-    tx.batch.put(snapshot::NAMES, snapshot::name_key(id, found.moment), Bytes::copy_from_slice(to.as_str().as_bytes()));
-    Ok(Op::Snapshot(describe(address, to.as_str(), &found)))
+    tx.batch.delete(scope.table(), scope.key(name));
+    tx.batch.put(scope.table(), scope.key(to), encode(&found));
+    tx.batch.put(snapshot::NAMES, snapshot::name_key(id, found.moment), Bytes::copy_from_slice(to.as_bytes()));
+    let directory = whole.strip_suffix(name).unwrap_or_default();
+    Ok(Op::Snapshot(describe(address, &format!("{directory}{to}"), &found)))
 }
 
 /// Frees what only the first snapshot in the queue showed: looks at no more than `limit` entries of the journal.
@@ -200,28 +241,41 @@ pub(super) fn reclaim(tx: &mut Tx<'_>, limit: usize) -> Result<Op, Stop> {
 }
 
 /// A snapshot.
-pub(crate) fn info(view: &dyn Read, address: &Address, name: &str) -> Result<om::SnapshotInfo, Stop> {
-    let bucket = find_bucket(view, address)?;
-    let row = snapshot::get(view, BucketId(bucket.id), name)?.ok_or_else(|| no_snapshot(address, name))?;
-    Ok(describe(address, name, &row))
+pub(crate) fn info(view: &dyn Read, address: &Address, whole: &str) -> Result<om::SnapshotInfo, Stop> {
+    let (of, name) = Snapshottable::of_name(view, &find_bucket(view, address)?, whole)?;
+    let row = of.scope.get(view, name)?.ok_or_else(|| no_snapshot(address, whole))?;
+    Ok(describe(address, whole, &row))
 }
 
-/// A page of a bucket's snapshots, by name.
+/// A page of the snapshots of a bucket, or of the directory that the prefix names, by name.
 pub(crate) fn list(view: &dyn Read, address: &Address, request: &om::ListSnapshots) -> Result<om::SnapshotList, Stop> {
-    let id = BucketId(find_bucket(view, address)?.id);
-    let limit = super::list::page_limit(request.limit);
-    let mut page = om::SnapshotList::default();
-    let after = snapshot::key(id, &request.start_after);
-    for entry in view.scan_prefix(snapshot::TABLE, &snapshot::key(id, &request.prefix), Bound::Excluded(&after))? {
-        if page.snapshots.len() == limit {
-            page.truncated = true;
-            break;
+    let (of, prefix) = Snapshottable::of_name(view, &find_bucket(view, address)?, &request.prefix)?;
+    let directory = request.prefix.strip_suffix(prefix).unwrap_or_default();
+    let after = request.start_after.strip_prefix(directory).unwrap_or(&request.start_after);
+    let (rows, truncated) = page(view, of.scope, prefix, after, request.limit)?;
+    let snapshots = rows.iter().map(|(name, row)| describe(address, &format!("{directory}{name}"), row)).collect();
+    Ok(om::SnapshotList { snapshots, truncated })
+}
+
+/// Snapshots whose names begin with `prefix` and come behind `after`, and whether there are more.
+pub(super) fn page(
+    view: &dyn Read,
+    scope: Scope,
+    prefix: &str,
+    after: &str,
+    limit: u32,
+) -> Result<(Vec<(String, SnapshotRow)>, bool), Stop> {
+    let (after, begin) = (scope.key(after), scope.prefix().len());
+    let mut rows = Vec::new();
+    for entry in view.scan_prefix(scope.table(), &scope.key(prefix), Bound::Excluded(&after))? {
+        if rows.len() == super::list::page_limit(limit) {
+            return Ok((rows, true));
         }
         let (key, value) = entry?;
-        let name = String::from_utf8_lossy(key.get(8..).unwrap_or_default()).into_owned();
-        page.snapshots.push(describe(address, &name, &decode(snapshot::TABLE, value)?));
+        let name = String::from_utf8_lossy(key.get(begin..).unwrap_or_default()).into_owned();
+        rows.push((name, decode::<SnapshotRow>(scope.table(), value)?));
     }
-    Ok(page)
+    Ok((rows, false))
 }
 
 /// What was under a name at one of two moments.
@@ -240,15 +294,16 @@ const DIFF_NAMES_MAX: usize = if cfg!(test) { 2_000 } else { 1_000_000 };
 /// work follows the changes between the two.
 ///
 /// A key is renamed where the same bytes are under another name, and modified where other bytes came under its name. What is in a directory that was renamed or deleted
-/// is not told beside it.
+/// is not told beside it. Paths are relative to the snapshots' directory: what was moved out of it is deleted, and what was moved in is created.
 pub(crate) fn diff(view: &dyn Read, address: &Address, request: &om::DiffSnapshots) -> Result<om::SnapshotDiff, Stop> {
     let bucket = find_bucket(view, address)?;
     let id = BucketId(bucket.id);
+    let (Snapshottable { scope, .. }, from) = Snapshottable::of_name(view, &bucket, &request.from)?;
     let find = |name: &str| -> Result<u64, Stop> {
-        let row = snapshot::get(view, id, name)?.ok_or_else(|| no_snapshot(address, name))?;
+        let row = scope.get(view, name)?.ok_or_else(|| no_snapshot(address, name))?;
         Ok(row.moment)
     };
-    let from = find(&request.from)?;
+    let from = find(from)?;
     let to_moment = if request.to.is_empty() { u64::MAX - 1 } else { find(&request.to)? };
     if to_moment < from {
         return Err(Error::invalid(format!("snapshot `{}` is later than `{}`", request.from, request.to)).into());
@@ -275,10 +330,15 @@ pub(crate) fn diff(view: &dyn Read, address: &Address, request: &om::DiffSnapsho
         }
     };
     let identity = |row: &KeyRow| if row.directory == 0 { (0, row.generation) } else { (1, row.directory) };
+    let (root_before, root_after) = (root_at(view, scope, from)?, root_at(view, scope, to_moment)?);
+    let path_within = |directory: DirectoryId, moment: u64| -> Result<Option<Vec<u8>>, Stop> {
+        let root = if moment == from { &root_before[..] } else { &root_after[..] };
+        Ok(directory_path(view, id, directory, moment)?.and_then(|path| path.strip_prefix(root).map(<[u8]>::to_vec)))
+    };
     let ends = |name: &[u8], moment: u64| -> Result<Option<(End, KeyRow)>, Stop> {
         let Some(row) = row_at(view, id, name, Some(moment))? else { return Ok(None) };
         let (above, part) = place(name);
-        let path = directory_path(view, id, above, moment)?;
+        let path = path_within(above, moment)?;
         Ok(path.map(|path| (End { path: [path, part].concat().into(), above, identity: identity(&row) }, row)))
     };
     let plain = |row: &KeyRow| KeyRow { since: 0, implicit: false, lease: 0, shown: 0, ..row.clone() };
@@ -314,7 +374,7 @@ pub(crate) fn diff(view: &dyn Read, address: &Address, request: &om::DiffSnapsho
                     continue;
                 }
                 // What went with its directory is told by that.
-                None if directory_path(view, id, from.above, to_moment)?.is_none() => {}
+                None if path_within(from.above, to_moment)?.is_none() => {}
                 None => tell(om::DiffKind::Deleted, &from.path, None),
             },
         }

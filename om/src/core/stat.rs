@@ -17,22 +17,34 @@ use super::list::page_limit;
 use super::place::child;
 use super::read::key_info;
 use super::snapshot;
+use super::snapshottable::Snapshottable;
 use super::tree::{find_either, require_directories};
 use super::tx::find_bucket;
 use crate::tables::bucket::BucketRow;
 use crate::tables::key::KeyRow;
 use crate::tables::usage::{self, UsageRow};
 
+/// What an entry is seen as.
+enum Seen {
+    /// Itself, now or in a snapshot.
+    At(Moment),
+    /// The `.snapshot` of a directory.
+    Folder(Snapshottable),
+}
+
 /// An entry by its path; no path: the bucket's own directory.
-fn entry(view: &dyn Read, address: &Address, path: Option<&KeyName>) -> Result<(BucketRow, KeyRow, Moment), Stop> {
+fn entry(view: &dyn Read, address: &Address, path: Option<&KeyName>) -> Result<(BucketRow, KeyRow, Seen), Stop> {
     let bucket = find_bucket(view, address)?;
     let whole = path.map_or(&[][..], KeyName::as_bytes);
-    let (moment, begin) = snapshot::resolve(view, &bucket, whole)?;
-    let row = match path.filter(|_| begin < whole.len()) {
+    if let Some(of) = Snapshottable::of_folder(view, &bucket, whole)? {
+        return Ok((bucket, of.row.clone(), Seen::Folder(of)));
+    }
+    let at = snapshot::resolve(view, &bucket, whole)?;
+    let row = match path.filter(|_| !at.path.is_empty()) {
         None => KeyRow { modified_ms: bucket.created_ms, ..KeyRow::default() },
-        Some(path) => find_either(view, &bucket, &whole[begin..], moment)?.ok_or_else(|| no_key(path))?.row,
+        Some(path) => find_either(view, &bucket, &at.path, at.moment)?.ok_or_else(|| no_key(path))?.row,
     };
-    Ok((bucket, row, moment))
+    Ok((bucket, row, Seen::At(at.moment)))
 }
 
 /// Whether a row is that of a directory, the bucket's own included.
@@ -60,8 +72,12 @@ pub(crate) fn list(
     after: &[u8],
     limit: u32,
 ) -> Result<om::KeyList, Stop> {
-    let (bucket, row, moment) = entry(view, address, path)?;
+    let (bucket, row, seen) = entry(view, address, path)?;
     require_directories(&bucket, address)?;
+    let moment = match seen {
+        Seen::At(moment) => moment,
+        Seen::Folder(of) => return list_snapshots(view, &bucket, &of, after, limit),
+    };
     let mut page = om::KeyList::default();
     if let Some(path) = path.filter(|_| !is_directory(&row)) {
         return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is a file")).into());
@@ -81,10 +97,28 @@ pub(crate) fn list(
     Ok(page)
 }
 
+/// A page of a `.snapshot`: each snapshot as a directory, modified when it was made.
+fn list_snapshots(
+    view: &dyn Read,
+    bucket: &BucketRow,
+    of: &Snapshottable,
+    after: &[u8],
+    limit: u32,
+) -> Result<om::KeyList, Stop> {
+    let after = String::from_utf8_lossy(after);
+    let (rows, truncated) = snapshot::page(view, of.scope, "", after.trim_end_matches('/'), limit)?;
+    let mut page = om::KeyList { truncated, ..om::KeyList::default() };
+    for (name, row) in rows {
+        page.last = format!("{name}/").into();
+        page.keys.push(om::KeyInfo { modified_ms: row.created_ms, ..of.describe(page.last.clone(), bucket) });
+    }
+    Ok(page)
+}
+
 /// What an entry and all below it add up to, from counters.
 pub(crate) fn summary(view: &dyn Read, address: &Address, path: Option<&KeyName>) -> Result<om::ContentSummary, Stop> {
-    let (bucket, row, moment) = entry(view, address, path)?;
-    if moment.is_some() {
+    let (bucket, row, seen) = entry(view, address, path)?;
+    if !matches!(seen, Seen::At(None)) {
         return Err(Error::new(ErrorCode::NotSupported, "directories of a snapshot are not added up").into());
     }
     let mut sum =
@@ -105,5 +139,6 @@ pub(crate) fn summary(view: &dyn Read, address: &Address, path: Option<&KeyName>
         space_consumed: sum.replicated_bytes,
         quota_bytes,
         quota_names,
+        snapshots: sum.snapshots,
     })
 }

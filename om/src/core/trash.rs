@@ -25,8 +25,8 @@ const TRASH: &str = ".Trash";
 const CURRENT: &str = "Current";
 
 /// Whether a path is the trash, or in it: what is deleted there is gone for good.
-pub(super) fn has(path: &KeyName) -> bool {
-    path.as_bytes().split(|byte| *byte == b'/').next() == Some(TRASH.as_bytes())
+pub(super) fn has(path: &[u8]) -> bool {
+    path.split(|byte| *byte == b'/').next() == Some(TRASH.as_bytes())
 }
 
 /// Moves a file or directory to the caller's trash. Answers its path there.

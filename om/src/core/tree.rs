@@ -19,6 +19,7 @@ use super::{Hint, Stop, trash, version};
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
 use crate::tables::deleted::{self, DeletedDirectoryRow};
 use crate::tables::key::{self, AttributesRow, KeyRow};
+use crate::tables::snapshot::Scope;
 use crate::tables::usage::UsageRow;
 use crate::tables::{decode, encode, usage};
 
@@ -101,6 +102,8 @@ pub struct UpdateDirectory {
     pub quota_bytes: Option<u64>,
     /// Most keys and directories, with itself; 0 = no quota.
     pub quota_names: Option<u64>,
+    /// Whether it may have snapshots.
+    pub snapshottable: Option<bool>,
 }
 
 /// Changes what the bucket's owner decides about a directory. As in HDFS, a quota may be below what is there.
@@ -115,6 +118,9 @@ pub(super) fn update_directory(tx: &mut Tx<'_>, update: &UpdateDirectory) -> Res
         return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is a file")).into());
     }
     let (id, directory) = (BucketId(bucket.id), DirectoryId(row.directory));
+    if let Some(is_allowed) = update.snapshottable {
+        tx.set_snapshottable(Scope { bucket: id, directory }, path, is_allowed)?;
+    }
     // An implicit directory would go with its last key, and these properties with it.
     tx.make_explicit(id, &place.name, &row)?;
     let usage = tx.usage(id, directory)?;
@@ -159,6 +165,9 @@ pub(super) fn rename(tx: &mut Tx<'_>, rename: &Rename) -> Result<Op, Stop> {
             return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{to}` exists already")).into());
         }
         make_way(tx, id, to, &there, is_directory)?;
+    }
+    if trash::has(to.as_bytes()) {
+        tx.require_no_snapshots(id, &source.row)?;
     }
     tx.move_entry(id, &source, Place { name: target, above })?;
     Ok(empty())
@@ -220,7 +229,8 @@ pub(super) fn delete(
         tx.delete_key(&bucket, &entry.place, Some(&entry.row))?;
         return Ok(gone);
     }
-    let to_trash = to_trash && bucket.layout() == Layout::FileSystemOptimized && !trash::has(path);
+    let to_trash = to_trash && bucket.layout() == Layout::FileSystemOptimized && !trash::has(path.as_bytes());
+    tx.require_no_snapshots(id, &entry.row)?;
     if entry.row.directory != 0 {
         let directory = DirectoryId(entry.row.directory);
         let inside = *tx.usage(id, directory)?;
@@ -309,6 +319,7 @@ pub(super) fn reclaim(tx: &mut Tx<'_>, limit: usize) -> Result<Op, Stop> {
     } else {
         tx.batch.delete(table, queue_key);
         tx.batch.delete(usage::TABLE, usage::key(bucket, directory));
+        tx.forget_snapshottable(bucket, directory)?;
     }
     Ok(empty())
 }

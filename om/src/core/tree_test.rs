@@ -6,7 +6,6 @@ use bytes::Bytes;
 use ozone_common::ErrorCode;
 use ozone_common::env::{Rng, SeededRng};
 use ozone_common::id::{BucketId, DirectoryId};
-use ozone_common::name::BucketName;
 use ozone_consensus::overlay::View;
 use ozone_proto::om::v1 as om;
 
@@ -356,7 +355,7 @@ impl Test {
         if self.snapshots.len() < 4 && self.pick(3) != 0 {
             self.model.next_id += 1;
             let name = format!("snap{}", self.model.next_id);
-            let command = Command::CreateSnapshot { address, by, name: BucketName::new(&*name).unwrap() };
+            let command = Command::CreateSnapshot { address, by, name: name.clone() };
             self.expect("snapshot", command, None);
             self.snapshots.push((name, self.model.clone()));
         } else if !self.snapshots.is_empty() {

@@ -250,8 +250,13 @@ impl<'a> Tx<'a> {
     }
 
     /// Removes an entry: a key, or a directory in which nothing is counted any more.
+    ///
+    /// # Errors
+    /// `ContainsSnapshot`, before anything is changed.
     pub fn remove_entry(&mut self, bucket: BucketId, entry: &Entry) -> Result<(), Stop> {
         if entry.row.directory != 0 {
+            self.require_no_snapshots(bucket, &entry.row)?;
+            self.forget_snapshottable(bucket, DirectoryId(entry.row.directory))?;
             self.forget_usage(bucket, DirectoryId(entry.row.directory));
         }
         self.batch.delete(key::TABLE, key::key(bucket, &entry.place.name));
@@ -274,7 +279,7 @@ impl<'a> Tx<'a> {
             if known_gone || !directory.row.implicit || !self.usage(bucket, directory.id)?.is_empty() {
                 return Ok(());
             }
-            if emptied == Emptied::Stays {
+            if emptied == Emptied::Stays || self.usage(bucket, directory.id)?.snapshots != 0 {
                 return self.make_explicit(bucket, &directory.name, &directory.row);
             }
             let place = Place { name: directory.name.clone(), above: above[..at].to_vec() };

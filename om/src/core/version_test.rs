@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use ozone_common::ErrorCode;
-use ozone_common::name::BucketName;
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, om_response::Op as Reply};
 
@@ -128,16 +127,16 @@ impl Test {
 
     fn snapshot(&mut self) {
         let by = Caller { user: "o".into(), ..Caller::default() };
-        let name = BucketName::new(format!("snap-{}", self.world.pick(3))).unwrap();
+        let name = format!("snap-{}", self.world.pick(3));
         if self.model.snapshots.remove(name.as_str()).is_some() {
-            let delete = Command::DeleteSnapshot { address: address(&self.at), by, name: name.to_string() };
+            let delete = Command::DeleteSnapshot { address: address(&self.at), by, name: name.clone() };
             self.world.run(delete).unwrap();
             self.count("delete snapshot");
             return;
         }
         self.world.run(Command::CreateSnapshot { address: address(&self.at), by, name: name.clone() }).unwrap();
         let now = KEYS.iter().filter_map(|key| Some((key.to_vec(), self.latest(key)?.bytes.clone()?)));
-        self.model.snapshots.insert(name.to_string(), now.collect());
+        self.model.snapshots.insert(name, now.collect());
         self.count("snapshot");
     }
 

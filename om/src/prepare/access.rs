@@ -80,6 +80,7 @@ pub fn needs(op: &Op) -> Result<Vec<Need>, Error> {
         Op::ListVersions(r) => bucket(&r.bucket, Right::List),
         Op::ListUploads(r) => bucket(&r.bucket, Right::List),
         Op::ListSnapshots(r) => bucket(&r.bucket, Right::List),
+        Op::ListSnapshottable(r) => bucket(&r.bucket, Right::List),
         Op::StatKeys(r) => bucket(&r.bucket, Right::List),
         Op::InfoSnapshot(r) => bucket(&r.bucket, Right::Read),
         Op::DiffSnapshots(r) => bucket(&r.bucket, Right::Read),

@@ -122,6 +122,8 @@ actions! {
     ListSnapshots = "LIST_SNAPSHOT", false;
     /// Compare two.
     DiffSnapshots = "SNAPSHOT_DIFF", false;
+    /// List the directories that may have some.
+    ListSnapshottable = "LIST_SNAPSHOTTABLE_DIRECTORIES", false;
     /// Read a list of rights.
     GetAcl = "GET_ACL", false;
     /// Change one.
@@ -266,6 +268,7 @@ pub fn of(op: &Op) -> (Action, Resource) {
         Op::RenameSnapshot(r) => (Action::RenameSnapshot, bucket(&r.bucket)),
         Op::InfoSnapshot(r) => (Action::InfoSnapshot, bucket(&r.bucket)),
         Op::ListSnapshots(r) => (Action::ListSnapshots, bucket(&r.bucket)),
+        Op::ListSnapshottable(r) => (Action::ListSnapshottable, bucket(&r.bucket)),
         Op::DiffSnapshots(r) => (Action::DiffSnapshots, bucket(&r.bucket)),
         Op::GetAcl(r) => (Action::GetAcl, acl_object(r.object.as_ref())),
         Op::ChangeAcl(r) => (Action::ChangeAcl, acl_object(r.object.as_ref())),

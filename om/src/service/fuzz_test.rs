@@ -252,6 +252,7 @@ fn samples() -> Vec<Op> {
         Op::RenameSnapshot(om::RenameSnapshot { bucket: address(), name: "monday".into(), to: "friday".into() }),
         Op::InfoSnapshot(om::InfoSnapshot { bucket: address(), name: "friday".into() }),
         Op::ListSnapshots(om::ListSnapshots { bucket: address(), limit: 10, ..Default::default() }),
+        Op::ListSnapshottable(om::ListSnapshottable { bucket: address(), start: 0 }),
         Op::DiffSnapshots(om::DiffSnapshots { bucket: address(), from: "friday".into(), ..Default::default() }),
         Op::DeleteSnapshot(om::DeleteSnapshot { bucket: address(), name: "friday".into() }),
     ]

@@ -258,6 +258,7 @@ impl<L: Log> Om<L> {
             Op::RenameSnapshot(request) => self.rename_snapshot(context, request).await,
             Op::InfoSnapshot(request) => self.info_snapshot(request).await,
             Op::ListSnapshots(request) => self.list_snapshots(request).await,
+            Op::ListSnapshottable(request) => self.list_snapshottable(request).await,
             Op::DiffSnapshots(request) => self.diff_snapshots(request).await,
             Op::GetAcl(request) => self.get_acl(request).await,
             Op::ChangeAcl(request) => self.change_acl(context, request).await,

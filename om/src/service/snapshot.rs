@@ -1,20 +1,25 @@
-//! Snapshots of buckets.
+//! Snapshots of buckets and directories.
 
 use bytes::Bytes;
-use ozone_common::name::BucketName;
-use ozone_common::{Error, ErrorCode};
+use ozone_common::Error;
+use ozone_common::id::DirectoryId;
+use ozone_common::limits::PATH_PART_LENGTH_MAX;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, Om, reply};
 use crate::core::command::Command;
-use crate::core::snapshot;
+use crate::core::{snapshot, snapshottable};
 use crate::log::Log;
 use crate::prepare::convert;
 
-/// A new snapshot's name: the rules are those of buckets.
-fn new_name(name: String) -> Result<BucketName, Error> {
-    BucketName::new(name)
-        .map_err(|error| Error::new(ErrorCode::InvalidArgument, format!("a snapshot's name: {}", error.message)))
+/// Refuses a new snapshot's name that cannot be a part of a path.
+fn check_name(name: &str) -> Result<(), Error> {
+    let is_reserved = matches!(name, "" | "." | ".." | ".snapshot");
+    if is_reserved || name.len() > PATH_PART_LENGTH_MAX || name.chars().any(|sign| sign == '/' || sign.is_control()) {
+        let rule = format!("a file name of 1 to {PATH_PART_LENGTH_MAX} bytes without control characters");
+        return Err(Error::invalid(format!("a snapshot's name must be {rule}")));
+    }
+    Ok(())
 }
 
 impl<L: Log> Om<L> {
@@ -23,7 +28,8 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         request: om::CreateSnapshot,
     ) -> Result<Bytes, Error> {
-        let (address, name) = (convert::address(request.bucket)?, new_name(request.name)?);
+        let (address, name) = (convert::address(request.bucket)?, request.name);
+        check_name(name.rsplit('/').next().unwrap_or_default())?;
         self.change(context, Command::CreateSnapshot { address, by: context.caller(), name }).await
     }
 
@@ -41,7 +47,8 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         request: om::RenameSnapshot,
     ) -> Result<Bytes, Error> {
-        let (address, to) = (convert::address(request.bucket)?, new_name(request.to)?);
+        let (address, to) = (convert::address(request.bucket)?, request.to);
+        check_name(&to)?;
         self.change(context, Command::RenameSnapshot { address, by: context.caller(), name: request.name, to }).await
     }
 
@@ -55,6 +62,12 @@ impl<L: Log> Om<L> {
         let address = convert::address(request.bucket.clone())?;
         let page = self.read_many(move |view| snapshot::list(view, &address, &request)).await?;
         Ok(reply(Op::Snapshots(page)))
+    }
+
+    pub(super) async fn list_snapshottable(&self, request: om::ListSnapshottable) -> Result<Bytes, Error> {
+        let (address, start) = (convert::address(request.bucket)?, DirectoryId(request.start));
+        let page = self.read_many(move |view| snapshottable::list(view, &address, start)).await?;
+        Ok(reply(Op::Snapshottable(page)))
     }
 
     pub(super) async fn diff_snapshots(&self, request: om::DiffSnapshots) -> Result<Bytes, Error> {

@@ -32,6 +32,7 @@ impl<L: Log> Om<L> {
             path: convert::key(request.path)?,
             quota_bytes: request.quota_bytes,
             quota_names: request.quota_names,
+            snapshottable: request.snapshottable,
         };
         self.change(context, Command::UpdateDirectory(update)).await
     }

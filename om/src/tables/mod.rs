@@ -50,6 +50,8 @@ pub const TABLES: &[(Table, TableOptions)] = &[
     (past::DIRECTORIES, TableOptions::Rows),
     (version::TABLE, TableOptions::Listing),
     (snapshot::TABLE, TableOptions::Rows),
+    (snapshot::OF_DIRECTORIES, TableOptions::Rows),
+    (snapshot::ALLOWED, TableOptions::Rows),
     (snapshot::NAMES, TableOptions::Rows),
     (snapshot::CHANGES, TableOptions::Rows),
     (snapshot::DELETED, TableOptions::Queue),

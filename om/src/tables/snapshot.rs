@@ -5,12 +5,16 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use ozone_common::id::BucketId;
+use ozone_common::id::{BucketId, DirectoryId};
 use ozone_kvstore::{Direction, Read, Result, Table};
 
 /// The table.
 pub const TABLE: Table = Table("snapshot");
-/// By number.
+/// Those of single directories: bucket id ‖ directory id ‖ name → a snapshot.
+pub const OF_DIRECTORIES: Table = Table("directory_snapshot");
+/// Directories that may have some: bucket id ‖ directory id → nothing.
+pub const ALLOWED: Table = Table("snapshottable");
+/// Both kinds by number.
 pub const NAMES: Table = Table("snapshot_name");
 /// The journal.
 pub const CHANGES: Table = Table("change");
@@ -56,9 +60,46 @@ pub struct DeletedSnapshotRow {
     pub done: Bytes,
 }
 
-/// The key.
-pub fn key(bucket: BucketId, name: &str) -> Vec<u8> {
-    [&bucket.get().to_be_bytes(), name.as_bytes()].concat()
+/// What snapshots are of.
+#[derive(Clone, Copy, Debug)]
+pub struct Scope {
+    /// The bucket.
+    pub bucket: BucketId,
+    /// A directory in it; its own for the whole bucket.
+    pub directory: DirectoryId,
+}
+
+impl Scope {
+    /// The table of its snapshots.
+    pub fn table(self) -> Table {
+        if self.directory == DirectoryId::ROOT { TABLE } else { OF_DIRECTORIES }
+    }
+
+    /// What their keys begin with; also its key in [`ALLOWED`].
+    pub fn prefix(self) -> Bytes {
+        super::usage::key(self.bucket, self.directory)
+    }
+
+    /// The key of a snapshot.
+    pub fn key(self, name: &str) -> Vec<u8> {
+        [&self.prefix()[..], name.as_bytes()].concat()
+    }
+
+    /// A snapshot by its name.
+    pub fn get(self, view: &dyn Read, name: &str) -> Result<Option<SnapshotRow>> {
+        super::get(view, self.table(), &self.key(name))
+    }
+
+    /// Whether it may have snapshots. A bucket always may.
+    pub fn is_allowed(self, view: &dyn Read) -> Result<bool> {
+        Ok(self.directory == DirectoryId::ROOT || view.get(ALLOWED, &self.prefix())?.is_some())
+    }
+
+    /// How many it has.
+    pub fn count(self, view: &dyn Read) -> Result<u32> {
+        let mut rows = view.scan_prefix(self.table(), &self.prefix(), Bound::Unbounded)?;
+        rows.try_fold(0, |count: u32, row| row.map(|_| count + 1))
+    }
 }
 
 /// The key of a snapshot's name.
@@ -77,11 +118,6 @@ pub fn change_key(bucket: BucketId, moment: u64, by: u64, number: u32) -> Vec<u8
 pub fn change_moment(key: &[u8]) -> Result<u64> {
     let (_, rest) = super::split_u64(CHANGES, key)?;
     super::split_u64(CHANGES, rest).map(|(moment, _)| moment)
-}
-
-/// A snapshot by its name.
-pub fn get(view: &dyn Read, bucket: BucketId, name: &str) -> Result<Option<SnapshotRow>> {
-    super::get(view, TABLE, &key(bucket, name))
 }
 
 /// The latest snapshot before `moment`; 0 = none.

@@ -11,7 +11,7 @@ use super::key::KeyRow;
 /// The table.
 pub const TABLE: Table = Table("usage");
 
-/// Tags 1–14 in use.
+/// Tags 1–15 in use.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct UsageRow {
     /// Keys.
@@ -56,6 +56,9 @@ pub struct UsageRow {
     /// Of a directory: most keys and directories, with itself; 0 = no quota.
     #[prost(uint64, tag = "14")]
     pub quota_names: u64,
+    /// Snapshots of the directory and of those below it; not the bucket's own.
+    #[prost(uint64, tag = "15")]
+    pub snapshots: u64,
 }
 
 impl UsageRow {
@@ -110,6 +113,7 @@ impl UsageRow {
         self.bytes = self.bytes.saturating_add(more.bytes);
         self.replicated_bytes = self.replicated_bytes.saturating_add(more.replicated_bytes);
         self.directories = self.directories.saturating_add(more.directories);
+        self.snapshots = self.snapshots.saturating_add(more.snapshots);
     }
 
     /// Counts less.
@@ -118,6 +122,7 @@ impl UsageRow {
         self.bytes = self.bytes.saturating_sub(less.bytes);
         self.replicated_bytes = self.replicated_bytes.saturating_sub(less.replicated_bytes);
         self.directories = self.directories.saturating_sub(less.directories);
+        self.snapshots = self.snapshots.saturating_sub(less.snapshots);
     }
 }
 

@@ -9,6 +9,7 @@
 
 use ozone_client::proto::om::v1 as om;
 use ozone_common::limits::PART_NUMBER_MAX;
+use ozone_common::name::split_snapshot;
 use ozone_common::{Error, ErrorCode};
 use ozone_iam::{Action, Decision, Object, Question, Reason, Rules, Who};
 
@@ -62,11 +63,10 @@ fn resource(bucket: &str, key: &[u8]) -> Vec<u8> {
     [bucket.as_bytes(), b"/", key].concat()
 }
 
-/// What a path into a snapshot shows, by the name that it has in the bucket: `.snapshot/NAME/key` is `key`.
-fn behind_snapshot(path: &[u8]) -> Option<&[u8]> {
-    let inside = path.strip_prefix(b".snapshot/")?;
-    let name = inside.iter().position(|byte| *byte == b'/').map_or(inside.len(), |slash| slash + 1);
-    Some(&inside[name..])
+/// What a path into a snapshot shows, by the name that it has in the bucket: `dir/.snapshot/NAME/key` is `dir/key`.
+fn behind_snapshot(path: &[u8]) -> Option<Vec<u8>> {
+    let (directory, name, rest) = split_snapshot(path)?;
+    (!name.is_empty()).then(|| [directory, rest].concat())
 }
 
 /// The one of two answers that gives less.
@@ -125,7 +125,7 @@ impl<B: Backend> Gateway<B> {
         let decide =
             |resource: &[u8], facts: &Asked<'_>| ozone_iam::judge(&Question { who, action, resource, facts }, &rules);
         let decision = decide(resource, &facts);
-        match shown {
+        match shown.as_deref() {
             None => decision,
             Some(shown) if key.is_some() => stricter(decision, decide(&[within, shown].concat(), &facts)),
             Some(shown) => stricter(decision, decide(resource, &Asked { prefix: Some(shown), ..facts })),

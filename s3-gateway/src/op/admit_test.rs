@@ -605,6 +605,8 @@ async fn paths_into_snapshots_are_no_way_round_what_is_denied() {
     let (fixture, _) = open().await;
     fixture.put(".snapshot/monday/secret/k", "x").await;
     fixture.put(".snapshot/monday/k", "x").await;
+    fixture.put("d/.snapshot/s1/k", "x").await;
+    fixture.put("d/.snapshot/s1/secret/k", "x").await;
     let public = call("PUT", "/bucket/.snapshot/monday/k?acl").header("x-amz-acl", "public-read");
     fixture.send(public).await.ok();
     let (secret, open) = ("/bucket/.snapshot/monday/secret/k", "/bucket/.snapshot/monday/k");
@@ -619,11 +621,14 @@ async fn paths_into_snapshots_are_no_way_round_what_is_denied() {
         rule("Allow", "bucket/*", ""),
         rule("Deny", "bucket/secret/*", ""),
         rule("Deny", "bucket", r#""StringLike": {"s3:prefix": "secret/*"}"#),
+        rule("Deny", "bucket/d/secret/*", ""),
     ];
     let policy = format!(r#"{{"Version": "2012-10-17", "Statement": [{}]}}"#, rules.join(","));
     fixture.send(call("PUT", "/bucket?policy").body(policy)).await.is(204, "");
     fixture.send(call("GET", open).user("bob")).await.ok();
     fixture.send(call("GET", secret).user("bob")).await.is(403, "AccessDenied");
+    fixture.send(call("GET", "/bucket/d/.snapshot/s1/k").user("bob")).await.ok();
+    fixture.send(call("GET", "/bucket/d/.snapshot/s1/secret/k").user("bob")).await.is(403, "AccessDenied");
     fixture.send(call("PUT", "/own").user("bob")).await.ok();
     let copy = call("PUT", "/own/k").header("x-amz-copy-source", secret).user("bob");
     fixture.send(copy).await.is(403, "AccessDenied");
