@@ -5,6 +5,7 @@
 
 use std::future::Future;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
@@ -13,6 +14,7 @@ use ozone_client::{CallContext, Client, Config, Identity};
 use ozone_cluster::{ClientConfig, invoking_user};
 use ozone_common::config::{Sources, TimeSpan, load};
 use ozone_common::env::Env;
+use ozone_common::peer::load_secret;
 use ozone_common::{Error, ErrorCode};
 use serde::Deserialize;
 use tokio::net::TcpStream;
@@ -43,6 +45,9 @@ pub struct ClusterArgs {
     // Not `user`: commands have an argument of that name, which would hide this one.
     #[arg(long = "as", global = true, env = "OZONE_USER", value_name = "USER")]
     acting_user: Option<String>,
+    /// The cluster's secret, whose holder may act as any user; needed with security.enabled
+    #[arg(long, global = true, env = "OZONE_SECRET_FILE", value_name = "FILE")]
+    secret_file: Option<PathBuf>,
     /// How long an answer may take; a transfer as a whole may take longer
     #[arg(long, global = true, value_name = "TIME", default_value = "30s")]
     timeout: TimeSpan,
@@ -52,6 +57,8 @@ pub struct ClusterArgs {
 pub struct Connection {
     /// The cluster.
     pub client: Client,
+    /// Named in each call where the session is not the user's own.
+    user: Option<Arc<str>>,
     env: Env,
     timeout: Duration,
 }
@@ -60,7 +67,7 @@ impl Connection {
     /// The frame of one operation: a new request id and the time that `--timeout` gives it.
     pub fn context(&self) -> CallContext {
         let id = format!("{:016x}", self.env.rng.next_u64());
-        CallContext::new(id, None, self.timeout)
+        CallContext::new(id, self.user.clone(), self.timeout)
     }
 
     /// What one operation may take.
@@ -99,7 +106,8 @@ impl ClusterArgs {
             }
             let env = Env::system();
             let client = Client::connect(config, env.clone())?;
-            let connection = Connection { client: client.clone(), env, timeout: self.timeout.duration() };
+            let user = self.secret_file.is_some().then(|| Arc::from(self.user()));
+            let connection = Connection { client: client.clone(), user, env, timeout: self.timeout.duration() };
             let outcome = command(connection).await;
             // What is not given back in time ends with its grant.
             if timeout(GOODBYE, client.shutdown()).await.is_err() {
@@ -125,7 +133,10 @@ impl ClusterArgs {
         Ok(Config {
             om_addresses: or(&self.om, settings.om_addresses),
             scm_addresses: or(&self.scm, settings.scm_addresses),
-            identity: Identity::User(self.user()),
+            identity: match &self.secret_file {
+                Some(path) => Identity::Gateway(load_secret(path)?),
+                None => Identity::User(self.user()),
+            },
             tuning: settings.tuning,
         })
     }

@@ -250,6 +250,14 @@ operations! {
     revoke_secret: RevokeSecret => Empty(om::Empty);
     /// The secret of an access key; for gateways.
     lookup_secret: LookupSecret => Secret(om::Secret);
+    /// Gives the caller a delegation token.
+    issue_token: IssueToken => DelegationToken(om::DelegationToken);
+    /// Extends one; for its renewer.
+    renew_token: RenewToken => DelegationToken(om::DelegationToken);
+    /// Ends one; for its owner and its renewer.
+    cancel_token: CancelToken => Empty(om::Empty);
+    /// The password of one that is valid; for gateways.
+    lookup_token: LookupToken => DelegationToken(om::DelegationToken);
     /// Makes, replaces or removes a policy of users and groups.
     put_policy: PutPolicy => Empty(om::Empty);
     /// A page of these policies.

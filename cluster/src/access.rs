@@ -8,6 +8,7 @@ use ozone_client::proto::consensus::v1::{Empty, GroupCommand};
 use ozone_client::proto::{om::v1::GetSecret, scm::v1::ListNodes};
 use ozone_client::{CallContext, Client, Config, Identity};
 use ozone_common::env::Env;
+use ozone_common::peer::load_secret;
 use tokio::time::Instant;
 
 use crate::Error;
@@ -104,7 +105,7 @@ async fn was_removed(client: &Client, role: Role, address: &str) -> bool {
 pub(crate) async fn grant(home: &Home, settings: &Settings, env: &Env, pids: String) -> Result<Access, Error> {
     let user = invoking_user();
     let client = connect(settings, env)?;
-    let context = CallContext::new("ozone-dev", None, READY_TIMEOUT);
+    let context = CallContext::new("ozone-dev", Some(user.as_str().into()), READY_TIMEOUT);
     let secret = client.get_secret(&context, GetSecret { user, create: true, another: false }).await;
     client.shutdown().await;
     let secret = secret.map_err(|error| Error::role("om", error))?;
@@ -139,9 +140,13 @@ fn path_text(path: PathBuf) -> String {
 }
 
 fn connect(settings: &Settings, env: &Env) -> Result<Client, Error> {
+    let identity = match settings.security.enabled {
+        true => Identity::Gateway(load_secret(&settings.cluster.secret_file)?),
+        false => Identity::User(invoking_user()),
+    };
     let config = Config {
         scm_addresses: settings.client.scm_addresses.clone(),
-        ..Config::new(settings.client.om_addresses.clone(), Identity::User(invoking_user()))
+        ..Config::new(settings.client.om_addresses.clone(), identity)
     };
     Client::connect(config, env.clone()).map_err(|error| Error::role("client", error))
 }

@@ -8,6 +8,7 @@ pub mod acl;
 pub mod buffers;
 pub mod checksum;
 pub mod config;
+pub mod delegation;
 pub mod env;
 pub mod error;
 pub mod id;

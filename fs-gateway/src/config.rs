@@ -38,9 +38,11 @@ pub struct Config {
     pub stall_timeout: TimeSpan,
     /// How long an operation may take, not counting the transfer of bytes.
     pub request_timeout: TimeSpan,
+    /// Whether clients that ask for a delegation token get one even without `security.enabled`.
+    pub always_issue_tokens: bool,
     /// Sizes and times of the data path.
     pub client: Tuning,
-    /// Whether connections are authenticated in full. Those of Hadoop's clients cannot be yet, so they come from this machine only in any case.
+    /// Whether connections are authenticated in full. Clients then need a delegation token, and may come from other machines.
     #[serde(skip)] // `security.enabled`, which all roles share
     pub security_enabled: bool,
 }
@@ -62,6 +64,7 @@ impl Default for Config {
             standby_memory_max: ByteSize::mib(512),
             stall_timeout: TimeSpan::secs(60),
             request_timeout: TimeSpan::secs(30),
+            always_issue_tokens: false,
             client: Tuning::default(),
             security_enabled: false,
         }

@@ -10,6 +10,7 @@ pub(crate) enum Exception {
     ParentNotDirectory,
     NotEmpty,
     AccessControl,
+    InvalidToken,
     InvalidPath,
     IllegalArgument,
     Unsupported,
@@ -32,6 +33,7 @@ impl Exception {
             Self::ParentNotDirectory => "org.apache.hadoop.fs.ParentNotDirectoryException",
             Self::NotEmpty => "org.apache.hadoop.fs.PathIsNotEmptyDirectoryException",
             Self::AccessControl => "org.apache.hadoop.security.AccessControlException",
+            Self::InvalidToken => "org.apache.hadoop.security.token.SecretManager$InvalidToken",
             Self::InvalidPath => "org.apache.hadoop.fs.InvalidPathException",
             Self::IllegalArgument => "java.lang.IllegalArgumentException",
             Self::Unsupported => "java.lang.UnsupportedOperationException",
@@ -61,6 +63,7 @@ impl Exception {
             E::NotADirectory => Self::ParentNotDirectory,
             E::DirectoryNotEmpty | E::BucketNotEmpty | E::VolumeNotEmpty | E::TenantNotEmpty => Self::NotEmpty,
             E::PermissionDenied | E::Unauthenticated => Self::AccessControl,
+            E::InvalidToken => Self::InvalidToken,
             E::InvalidPath | E::InvalidKeyName | E::InvalidBucketName | E::InvalidVolumeName => Self::InvalidPath,
             E::InvalidArgument | E::InvalidTag => Self::IllegalArgument,
             E::NotSupported => Self::Unsupported,
@@ -113,7 +116,6 @@ impl Exception {
             | E::BlockNotFound
             | E::BlockDeleted
             | E::Corrupt
-            | E::InvalidToken
             | E::VolumeFailed
             | E::DiskFull
             | E::OutOfOrder => Self::Io,

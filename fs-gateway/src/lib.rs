@@ -8,6 +8,7 @@
 //! To clients of HDFS this process is name node and datanode at once. A file has one "replica" for them, here: how many there really are, or shards, is the
 //! cluster's business. Where a block's bytes are stands in its token (`ticket.rs`), so that every gateway can serve it.
 
+mod auth;
 mod checksum;
 mod config;
 mod data;

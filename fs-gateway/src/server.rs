@@ -68,14 +68,11 @@ pub async fn start(
 ) -> Result<Handle, Error> {
     config.validate()?;
     install_metrics();
-    // Users are believed to be who they say: nobody may say so from elsewhere, whatever else is secure.
-    let local = async |address: &str| {
-        let why = "Hadoop's clients cannot prove who they are yet";
-        listener::bind(address, false).await.map_err(|error| error.context(why))
-    };
-    let (web, rpc) = (local(&config.bind).await?, local(&config.rpc_bind).await?);
-    let (ofs, data) = (local(&config.ofs_bind).await?, local(&config.data_bind).await?);
-    let http = listener::bind(&config.http_bind, config.security_enabled).await?;
+    let secure = config.security_enabled;
+    let bind = async |address: &str| listener::bind(address, secure).await;
+    let (web, rpc) = (bind(&config.bind).await?, bind(&config.rpc_bind).await?);
+    let (ofs, data) = (bind(&config.ofs_bind).await?, bind(&config.data_bind).await?);
+    let http = bind(&config.http_bind).await?;
     let (address, rpc_address) = (listener::local_address(&web)?, listener::local_address(&rpc)?);
     let data_address = listener::local_address(&data)?;
     let (key, cluster) = (secret.derive(TICKET_PURPOSE), secret.cluster);

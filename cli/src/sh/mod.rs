@@ -11,6 +11,7 @@ mod prefix;
 mod put;
 mod quota;
 mod snapshot;
+mod token;
 pub mod volume;
 
 use std::process::ExitCode;
@@ -51,6 +52,9 @@ enum Command {
     /// Snapshots of buckets
     #[command(subcommand)]
     Snapshot(snapshot::Command),
+    /// Delegation tokens for Hadoop's clients
+    #[command(subcommand)]
+    Token(token::Command),
 }
 
 impl Shell {
@@ -63,6 +67,7 @@ impl Shell {
             Command::Key(command) => command.run(&self.cluster, output),
             Command::Prefix(command) => command.run(&self.cluster, output),
             Command::Snapshot(command) => command.run(&self.cluster, output),
+            Command::Token(command) => command.run(&self.cluster, output),
         };
         done.map(|()| ExitCode::SUCCESS)
     }

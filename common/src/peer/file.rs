@@ -69,21 +69,29 @@ pub enum SecretFileError {
 ///
 /// # Errors
 /// [`SecretFileError::Io`]; the old file is then untouched.
+pub fn save_secret(path: &Path, secret: &ClusterSecret) -> Result<(), SecretFileError> {
+    let text = Text { version: VERSION, cluster: secret.cluster.to_string(), secret: hex::encode(secret.expose()) };
+    let text = toml::to_string(&text).expect("three plain values have a text form");
+    write_private(path, text.as_bytes())
+}
+
+/// Writes any file with secrets in it, in the same way.
+///
+/// # Errors
+/// [`SecretFileError::Io`]; the old file is then untouched.
 #[expect(
     clippy::disallowed_methods,
     reason = "the mode must be right from the first moment, which `Disk` does not offer"
 )]
-pub fn save_secret(path: &Path, secret: &ClusterSecret) -> Result<(), SecretFileError> {
-    let text = Text { version: VERSION, cluster: secret.cluster.to_string(), secret: hex::encode(secret.expose()) };
-    let text = toml::to_string(&text).expect("three plain values have a text form");
-    let beside = path.with_extension("tmp");
+pub fn write_private(path: &Path, bytes: &[u8]) -> Result<(), SecretFileError> {
+    let beside = path.with_added_extension("tmp");
     let write = || -> io::Result<()> {
         match fs::remove_file(&beside) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
         let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside)?;
-        file.write_all(text.as_bytes())?;
+        file.write_all(bytes)?;
         file.sync_all()?;
         fs::rename(&beside, path)?;
         fs::File::open(path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new(".")))?.sync_all()
@@ -145,14 +153,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("cluster.secret");
         let secret = ClusterSecret::new(ClusterId::from_bytes([0x1a; 16]), [0xc3; 32]);
-        write(&path.with_extension("tmp"), "left by a crash", 0o644);
+        write(&path.with_added_extension("tmp"), "left by a crash", 0o644);
         for _ in 0..2 {
             save_secret(&path, &secret).unwrap();
             assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
             let loaded = load_secret(&path).unwrap();
             assert_eq!((loaded.cluster, loaded.expose()), (secret.cluster, secret.expose()));
         }
-        assert!(!path.with_extension("tmp").exists());
+        assert!(!path.with_added_extension("tmp").exists());
         for mode in [0o640, 0o604, 0o660] {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
             assert!(matches!(load_secret(&path), Err(SecretFileError::Exposed { .. })), "{mode:o}");

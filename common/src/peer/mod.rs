@@ -5,7 +5,7 @@
 
 mod file;
 
-pub use file::{SecretFileError, load_secret, read_private, save_secret};
+pub use file::{SecretFileError, load_secret, read_private, save_secret, write_private};
 
 use ring::{hkdf, hmac};
 

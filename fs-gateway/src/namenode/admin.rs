@@ -8,11 +8,11 @@ use ozone_client::proto::om::v1::{UpdateBucket, UpdateDirectory};
 use ozone_client::proto::scm::v1::ListNodes;
 
 use super::{Call, HOT};
+use crate::auth::Proof;
 use crate::error::{Answer, Exception, Fault};
 use crate::hadoop::{
-    BlockStoragePolicy, Bool, EncryptionZonesResponse, FsServerDefaults, GetDatanodeReportResponse,
-    GetDelegationTokenResponse, GetFsStatsResponse, GetServerDefaultsResponse, GetStoragePoliciesResponse,
-    SetQuotaRequest, SetSafeModeRequest, StorageTypes, Void,
+    BlockStoragePolicy, Bool, EncryptionZonesResponse, FsServerDefaults, GetDatanodeReportResponse, GetFsStatsResponse,
+    GetServerDefaultsResponse, GetStoragePoliciesResponse, SetQuotaRequest, SetSafeModeRequest, StorageTypes, Void,
 };
 
 /// What files lie on is said by their bucket: they all have HDFS's usual policy.
@@ -62,19 +62,6 @@ pub async fn datanode_report(call: &Call, _: Void) -> Answer<GetDatanodeReportRe
     Ok(GetDatanodeReportResponse { di: call.datanodes() })
 }
 
-/// Where nobody has to prove who they are nobody needs a token.
-pub async fn delegation_token(_: &Call, _: Void) -> Answer<GetDelegationTokenResponse> {
-    Ok(GetDelegationTokenResponse { token: None })
-}
-
-pub async fn renew_delegation_token(_: &Call, _: Void) -> Answer<Void> {
-    Err(Fault::new(Exception::Io, "no delegation tokens are given out: users are believed to be who they say"))
-}
-
-pub async fn cancel_delegation_token(call: &Call, request: Void) -> Answer<Void> {
-    renew_delegation_token(call, request).await
-}
-
 pub async fn encryption_zones(_: &Call, _: Void) -> Answer<EncryptionZonesResponse> {
     Ok(EncryptionZonesResponse { zones: Vec::new(), has_more: false })
 }
@@ -112,6 +99,10 @@ pub async fn storage_policies(_: &Call, _: Void) -> Answer<GetStoragePoliciesRes
 
 /// Safe mode of this gateway: while it is on nothing is changed through it.
 pub async fn set_safe_mode(call: &Call, request: SetSafeModeRequest) -> Answer<Bool> {
+    if request.action != GET && matches!(call.proof, Proof::Token { is_admin: false }) {
+        let text = format!("only admins may enter or leave safe mode, not user `{}`", call.user);
+        return Err(Fault::new(Exception::AccessControl, text));
+    }
     let is_on = &call.gateway.is_read_only;
     match request.action {
         ENTER => is_on.store(true, Ordering::Relaxed),

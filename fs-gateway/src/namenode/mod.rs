@@ -3,6 +3,7 @@
 pub(crate) mod admin;
 pub(crate) mod attributes;
 pub(crate) mod change;
+pub(crate) mod delegation;
 mod locate;
 pub(crate) mod look;
 pub(crate) mod snapshot;
@@ -20,6 +21,7 @@ use ozone_client::fs::path::Place;
 use ozone_client::fs::status::FileStatus;
 use prost::Message;
 
+use crate::auth::Proof;
 use crate::error::{Answer, Exception, Fault};
 use crate::gateway::Gateway;
 use crate::hadoop::{self, FsPermission};
@@ -33,6 +35,7 @@ pub(crate) struct Call {
     pub fs: FileSystem,
     pub ctx: CallContext,
     pub user: Arc<str>,
+    pub proof: Proof,
     /// Our address as the client reached it.
     pub ip: IpAddr,
 }
@@ -114,7 +117,7 @@ methods! {
     "addBlock" reads write::add_block;
     "allowSnapshot" changes snapshot::allow;
     "append" changes write::append;
-    "cancelDelegationToken" changes admin::cancel_delegation_token;
+    "cancelDelegationToken" changes delegation::cancel;
     "checkAccess" reads look::check_access;
     "complete" changes write::complete;
     "concat" changes change::concat;
@@ -129,7 +132,7 @@ methods! {
     "getContentSummary" reads look::content_summary;
     "getDataEncryptionKey" reads admin::nothing;
     "getDatanodeReport" reads admin::datanode_report;
-    "getDelegationToken" reads admin::delegation_token;
+    "getDelegationToken" reads delegation::get;
     "getEZForPath" reads look::nothing_at;
     "getErasureCodingPolicies" reads admin::nothing;
     "getErasureCodingPolicy" reads look::nothing_at;
@@ -159,7 +162,7 @@ methods! {
     "rename" changes change::rename;
     "rename2" changes change::rename_strictly;
     "renameSnapshot" changes snapshot::rename;
-    "renewDelegationToken" changes admin::renew_delegation_token;
+    "renewDelegationToken" changes delegation::renew;
     "renewLease" reads write::renew_lease;
     "reportBadBlocks" reads admin::bad_blocks;
     "setAcl" changes attributes::set_acl;

@@ -13,7 +13,7 @@ use crate::gateway::STREAM;
 /// LIMIT: bytes of a request. Those of files are small; HDFS's own bound (`ipc.maximum.data.length`, 64 MiB) is for reports of datanodes.
 const FRAME_MAX: usize = STREAM as usize;
 /// Room that a length is believed for before its bytes came. What needs more counts for the gateway's memory.
-const TRUSTED: usize = 64 << 10;
+pub(super) const TRUSTED: usize = 64 << 10;
 
 /// Why a frame cannot be had.
 #[derive(Debug, PartialEq, Eq)]

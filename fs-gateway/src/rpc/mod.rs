@@ -1,11 +1,12 @@
 //! Hadoop's RPC, version 9: who calls, and call after call on one connection, answered as they are ready.
 //!
 //! ```text
-//!   hrpc 9 CLASS AUTH ──▶ [SASL: simple will do] ──▶ connection context (user, protocol) ──▶ calls ──▶ namenode::METHODS
+//!   hrpc 9 CLASS AUTH ──▶ [SASL: sasl.rs] ──▶ connection context (user, protocol) ──▶ calls ──▶ namenode::METHODS
 //! ```
-//! What a client says of itself is believed, as HDFS does without Kerberos; so without `security.enabled` only loopback addresses are bound.
 
+mod digest;
 mod frame;
+mod sasl;
 
 use std::io;
 use std::net::IpAddr;
@@ -25,10 +26,12 @@ use tokio_util::sync::CancellationToken;
 
 use self::frame::Broken;
 pub(crate) use self::frame::part;
+use self::sasl::Login;
+use crate::auth::Proof;
 use crate::error::Fault;
 use crate::gateway::Gateway;
 use crate::hadoop::rpc_response_header::Status;
-use crate::hadoop::{IpcConnectionContext, RequestHeader, RpcRequestHeader, RpcResponseHeader, RpcSasl, rpc_sasl};
+use crate::hadoop::{IpcConnectionContext, RequestHeader, RpcRequestHeader, RpcResponseHeader};
 use crate::namenode::{self, Call};
 
 /// The version of Hadoop's RPC that is spoken.
@@ -64,6 +67,7 @@ type Answers = mpsc::Sender<Bytes>;
 /// A connection whose client has said who it is.
 struct Session {
     user: Arc<str>,
+    proof: Proof,
     protocol: String,
     ip: IpAddr,
     fs: FileSystem,
@@ -92,13 +96,13 @@ async fn converse(
     shutdown: CancellationToken,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let ip = stream.local_addr()?.ip();
+    let (ip, peer) = (stream.local_addr()?.ip(), stream.peer_addr()?.ip());
     let (read, write) = stream.into_split();
     let (answers, waiting) = mpsc::channel(CALLS_MAX);
     let stall = gateway.config.stall_timeout.duration();
     let writing = send(write, waiting, stall);
     let reading = async {
-        let calls = receive(BufReader::new(read), ip, gateway, fs, answers);
+        let calls = receive(BufReader::new(read), ip, peer, gateway, fs, answers);
         shutdown.run_until_cancelled(calls).await;
         Ok(())
     };
@@ -119,6 +123,7 @@ async fn send(mut stream: OwnedWriteHalf, mut answers: mpsc::Receiver<Bytes>, st
 async fn receive(
     mut stream: BufReader<OwnedReadHalf>,
     ip: IpAddr,
+    peer: IpAddr,
     gateway: Arc<Gateway>,
     fs: FileSystem,
     answers: Answers,
@@ -165,9 +170,16 @@ async fn receive(
         }
     }
     let places = Arc::new(Semaphore::new(CALLS_MAX));
-    let mut session = None;
+    let mut session: Option<Arc<Session>> = None;
+    let mut login = Login::new(gateway.clone(), peer);
     loop {
-        let Ok(Ok(length)) = timeout(IDLE, stream.read_u32()).await else { return };
+        // LIMIT: a client that is not known yet may neither idle nor take any of the gateway's memory.
+        let patience = if session.is_some() { IDLE } else { stall };
+        let Ok(Ok(length)) = timeout(patience, stream.read_u32()).await else { return };
+        if session.is_none() && length as usize > frame::TRUSTED {
+            let text = format!("a message of {length} bytes before the connection's context");
+            return fatal(NO_CALL, BAD_REQUEST, "java.io.IOException", text).await;
+        }
         let (mut frame, memory) = match frame::read(&mut stream, length, &gateway.memory, stall).await {
             Ok(read) => read,
             Err(Broken::Ended) => return,
@@ -182,23 +194,28 @@ async fn receive(
             return fatal(header.call_id, INVALID_HEADER, "java.io.IOException", text).await;
         }
         match header.call_id {
-            PING_CALL => {}
-            SASL_CALL => {
-                // Nobody has to prove anything: the client goes on with its connection context.
-                let simple = rpc_sasl::Auth { method: "SIMPLE".into(), mechanism: String::new(), ..Default::default() };
-                let sasl = RpcSasl { state: 1, auths: vec![simple], ..RpcSasl::default() };
-                let answer = frame::write(&success(&header), &sasl.encode_length_delimited_to_vec());
-                if answers.send(answer).await.is_err() {
-                    return;
+            PING_CALL if session.is_some() => {}
+            SASL_CALL => match login.step(frame).await {
+                Ok(Some(sasl)) => {
+                    let answer = frame::write(&success(&header), &sasl.encode_length_delimited_to_vec());
+                    if answers.send(answer).await.is_err() {
+                        return;
+                    }
                 }
-            }
+                Ok(None) => {}
+                Err(fault) => return fatal(SASL_CALL, UNAUTHORIZED, fault.exception.class(), fault.message).await,
+            },
             CONTEXT_CALL => match frame::part::<IpcConnectionContext>(&mut frame) {
                 Ok(IpcConnectionContext { user_info, protocol }) => {
                     let user = user_info.and_then(|info| info.effective_user).unwrap_or_default();
-                    // `alice@REALM` and `alice/host@REALM` are alice.
-                    let user = user.split(['/', '@']).next().unwrap_or_default().into();
+                    let (user, proof) = match login.user(&user) {
+                        Ok(known) => known,
+                        Err(fault) => {
+                            return fatal(NO_CALL, UNAUTHORIZED, fault.exception.class(), fault.message).await;
+                        }
+                    };
                     let (protocol, fs) = (protocol.unwrap_or_default(), fs.clone());
-                    session = Some(Arc::new(Session { user, protocol, ip, fs }));
+                    session = Some(Arc::new(Session { user, proof, protocol, ip, fs }));
                 }
                 Err(error) => return fatal(NO_CALL, INVALID_HEADER, "java.io.IOException", error.to_string()).await,
             },
@@ -210,6 +227,9 @@ async fn receive(
                 if header.rpc_kind != Some(PROTOCOL_BUFFERS) {
                     let text = format!("calls of kind {:?}; only protocol buffers (2) are known", header.rpc_kind);
                     return fatal(call, INVALID_HEADER, "java.io.IOException", text).await;
+                }
+                if let Err(fault) = login.recheck().await {
+                    return fatal(call, UNAUTHORIZED, fault.exception.class(), fault.message).await;
                 }
                 let Ok(place) = places.clone().acquire_owned().await else { return };
                 let (gateway, answers) = (gateway.clone(), answers.clone());
@@ -262,7 +282,7 @@ async fn answer(gateway: Arc<Gateway>, session: Arc<Session>, header: RpcRequest
     let run = async {
         let Session { user, ip, fs, .. } = &*session;
         let (ctx, user, fs) = (gateway.context(user), user.clone(), fs.clone());
-        let call = Call { ctx, user, ip: *ip, fs, gateway: gateway.clone() };
+        let call = Call { ctx, user, proof: session.proof, ip: *ip, fs, gateway: gateway.clone() };
         let started = Instant::now();
         let outcome = async {
             gateway.make_root(&call.ctx).await?;

@@ -4,6 +4,7 @@
 //! `data=true` first, as HttpFS has it, since it may keep them back until it knows where they go. What an operation does is what ClientProtocol's does (`namenode/`).
 
 mod body;
+mod delegation;
 mod json;
 mod operation;
 mod parameters;
@@ -42,8 +43,6 @@ const PREFIX: &str = "/webhdfs/v1";
 const IDLE: Duration = Duration::from_secs(60);
 /// How long what is under way may take to end when the gateway stops.
 const DRAIN: Duration = Duration::from_secs(10);
-/// Who asks where nobody says so, as HDFS has it.
-const NOBODY: &str = "dr.who";
 
 type Body = UnsyncBoxBody<Bytes, Error>;
 
@@ -72,12 +71,12 @@ pub(crate) enum Reply {
 /// Serves one connection until the client or the gateway ends it.
 pub(crate) async fn serve(stream: TcpStream, gateway: Arc<Gateway>, shutdown: CancellationToken) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let ip = stream.local_addr()?.ip();
+    let (ip, peer) = (stream.local_addr()?.ip(), stream.peer_addr()?.ip());
     let (read, write) = stream.into_split();
     let stream = tokio::io::join(read, StallLimit::new(write, gateway.config.stall_timeout.duration()));
     let service = service_fn(move |request| {
         let gateway = gateway.clone();
-        async move { Ok::<_, Infallible>(answer(gateway, ip, request).await) }
+        async move { Ok::<_, Infallible>(answer(gateway, ip, peer, request).await) }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -95,9 +94,9 @@ pub(crate) async fn serve(stream: TcpStream, gateway: Arc<Gateway>, shutdown: Ca
     }
 }
 
-async fn answer(gateway: Arc<Gateway>, ip: IpAddr, request: Request<Incoming>) -> Response<Body> {
+async fn answer(gateway: Arc<Gateway>, ip: IpAddr, peer: IpAddr, request: Request<Incoming>) -> Response<Body> {
     let method = request.method().clone();
-    let answered = perform(gateway, ip, request).await;
+    let answered = perform(gateway, ip, peer, request).await;
     let (status, content_type, location, body) = match answered {
         Ok(Reply::Json(value)) => (StatusCode::OK, "application/json", None, whole(value.to_string())),
         Ok(Reply::Text(text)) => (StatusCode::OK, "application/json", None, whole(text)),
@@ -138,11 +137,11 @@ const fn status(exception: Exception) -> StatusCode {
 
 fn describe(fault: &Fault) -> Value {
     let class = fault.exception.class();
-    let name = class.rsplit('.').next().unwrap_or(class);
+    let name = class.rsplit(['.', '$']).next().unwrap_or(class);
     json!({ "RemoteException": { "exception": name, "javaClassName": class, "message": fault.message } })
 }
 
-async fn perform(gateway: Arc<Gateway>, ip: IpAddr, request: Request<Incoming>) -> Answer<Reply> {
+async fn perform(gateway: Arc<Gateway>, ip: IpAddr, peer: IpAddr, request: Request<Incoming>) -> Answer<Reply> {
     let (head, body) = request.into_parts();
     let path = head.uri.path().strip_prefix(PREFIX).filter(|path| path.is_empty() || path.starts_with('/'));
     let path = path
@@ -157,9 +156,9 @@ async fn perform(gateway: Arc<Gateway>, ip: IpAddr, request: Request<Incoming>) 
         };
         Fault::new(Exception::IllegalArgument, format!("Invalid value for webhdfs parameter \"op\": {text}"))
     })?;
-    let user = parameters.text("user.name").filter(|user| !user.is_empty()).unwrap_or(NOBODY);
-    let (ctx, fs) = (gateway.context(user), gateway.fs.clone());
-    let call = Call { ctx, user: user.into(), ip, fs, gateway };
+    let (user, proof) = delegation::authenticate(&gateway, peer, &parameters).await?;
+    let (ctx, fs) = (gateway.context(&user), gateway.fs.clone());
+    let call = Call { ctx, user, proof, ip, fs, gateway };
     call.gateway.make_root(&call.ctx).await?;
     let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let url = format!("http://{host}{}", head.uri);

@@ -8,7 +8,7 @@ use ozone_client::fs::acl;
 use ozone_client::memory::Reservation;
 use serde_json::json;
 
-use super::{Asked, Reply, body, is, json as told};
+use super::{Asked, Reply, body, delegation, is, json as told};
 use crate::error::{Answer, Exception, Fault};
 use crate::hadoop::*;
 use crate::namenode::{admin, attributes, change, look, snapshot};
@@ -33,7 +33,7 @@ operations! {
     "GET" "GETHOMEDIRECTORY" home_directory;
     "GET" "GETTRASHROOT" trash_root;
     "GET" "GETTRASHROOTS" trash_roots;
-    "GET" "GETDELEGATIONTOKEN" delegation_token;
+    "GET" "GETDELEGATIONTOKEN" delegation::get;
     "GET" "GET_BLOCK_LOCATIONS" located_blocks;
     "GET" "GETFILEBLOCKLOCATIONS" block_locations;
     "GET" "GETSERVERDEFAULTS" server_defaults;
@@ -55,6 +55,8 @@ operations! {
     "PUT" "SETOWNER" set_owner;
     "PUT" "SETREPLICATION" set_replication;
     "PUT" "SETTIMES" set_times;
+    "PUT" "RENEWDELEGATIONTOKEN" delegation::renew;
+    "PUT" "CANCELDELEGATIONTOKEN" delegation::cancel;
     "PUT" "SETACL" set_acl;
     "PUT" "MODIFYACLENTRIES" modify_acl;
     "PUT" "REMOVEACLENTRIES" remove_acl_entries;
@@ -213,10 +215,6 @@ async fn trash_of(asked: &Asked, users: Vec<String>) -> Answer<Reply> {
         }));
     }
     Ok(Reply::Json(json!({ "Paths": paths })))
-}
-
-async fn delegation_token(_: Asked) -> Answer<Reply> {
-    Ok(Reply::Json(json!({ "Token": null })))
 }
 
 async fn find_blocks(asked: &Asked) -> Answer<LocatedBlocks> {

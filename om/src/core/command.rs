@@ -10,6 +10,7 @@ use ozone_proto::om::v1::CompletedPart;
 pub use ozone_proto::om::v1::{S3Acl, SettingKind};
 
 pub use super::acl::{AclChange, Need, Object};
+pub use super::delegation::TokenChange;
 pub use super::tree::UpdateDirectory;
 pub use crate::tables::bucket::{BucketLockRow, Layout, Versioning};
 pub use crate::tables::event::What;
@@ -198,6 +199,8 @@ pub enum Command {
         /// Only that of this key; empty: all.
         access_key: String,
     },
+    /// Issues, renews or cancels a delegation token.
+    Token(TokenChange),
     /// Makes, replaces or removes a policy of users and groups.
     PutPolicy {
         /// Its name.
@@ -367,6 +370,7 @@ impl Command {
             | Self::DeleteKeys { .. }
             | Self::AbortUpload { .. }
             | Self::RevokeSecret { .. }
+            | Self::Token(TokenChange::Cancel(_))
             | Self::PutPolicy { document: None, .. }
             | Self::Purged { .. }
             | Self::Expire { .. }
@@ -392,6 +396,7 @@ impl Command {
             | Self::CompleteUpload(_)
             | Self::GetSecret { .. }
             | Self::CreateAccessKey { .. }
+            | Self::Token(TokenChange::Issue { .. } | TokenChange::Renew(_))
             | Self::PutPolicy { document: Some(_), .. }
             | Self::ChangeIdentity { .. }
             | Self::ChangeTenantUser { .. }

@@ -10,6 +10,7 @@
 //! - *no orphans*: part rows belong to an upload under way, a completed key or a queued delete; inline values to a key;
 //! - *names*: a bucket's id and name find each other, its shard is one of the map's, and its volume exists and counts it;
 //! - *settings*: each is a bucket's that says that it has some;
+//! - *tokens*: each delegation token is counted, and listed once by its expiry;
 //! - *identities*: users and groups know of each other, and a policy counts those that have it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +24,7 @@ use prost::Message;
 
 use super::ShardMap;
 use crate::tables::bucket::{self, BucketRow, Layout};
+use crate::tables::delegation::{self, TokenRow};
 use crate::tables::deleted::{self, DeletedDirectoryRow, DeletedPartsRow, DeletedRow};
 use crate::tables::event;
 use crate::tables::grant::{self, GrantRow};
@@ -55,6 +57,7 @@ pub fn check(view: &dyn Read) -> Result<Vec<String>> {
     check.names(view)?;
     check.leases(view)?;
     check.identities(view)?;
+    check.tokens(view)?;
     Ok(check.broken)
 }
 
@@ -410,6 +413,23 @@ impl Check {
             at = self.parents.get(&(bucket, at)).copied().unwrap_or(0);
         }
         false
+    }
+
+    fn tokens(&mut self, view: &dyn Read) -> Result<()> {
+        let mut expected = BTreeSet::new();
+        for (identifier, value) in rows(view, delegation::TABLE)? {
+            let row: TokenRow = decode(delegation::TABLE, value)?;
+            expected.insert(delegation::expiry_key(&identifier, row.expires_ms));
+        }
+        let listed: BTreeSet<_> = rows(view, delegation::EXPIRIES)?.iter().map(|(key, _)| key.to_vec()).collect();
+        if listed != expected {
+            self.broken.push("tokens and their expiries do not match".to_owned());
+        }
+        let counted = meta::get(view, Fact::Tokens)?;
+        if counted != expected.len() as u64 {
+            self.broken.push(format!("{counted} tokens counted, {} found", expected.len()));
+        }
+        Ok(())
     }
 
     fn identities(&mut self, view: &dyn Read) -> Result<()> {

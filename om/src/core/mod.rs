@@ -17,6 +17,7 @@ mod attributes;
 mod bucket;
 mod claim;
 mod condition;
+pub(crate) mod delegation;
 mod directories;
 mod event;
 pub(crate) mod file;
@@ -212,6 +213,7 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, Stop> {
             secret::create_access_key(tx, &user, &access_key, fresh)
         }
         Command::RevokeSecret { user, access_key } => secret::revoke(tx, &user, &access_key),
+        Command::Token(change) => delegation::change(tx, change),
         Command::PutPolicy { name, document } => identity::put_policy(tx, &name, document),
         Command::ChangeIdentity { kind, name, change } => identity::change(tx, kind, &name, &change),
         Command::ChangeTenantUser { tenant, user, change, fresh } => tenant::change(tx, &tenant, &user, change, fresh),

@@ -138,6 +138,10 @@ pub fn needs(op: &Op) -> Result<Vec<Need>, Error> {
         // Judged by `authorise`.
         | Op::GetSecret(_)
         | Op::RevokeSecret(_)
+        | Op::IssueToken(_)
+        | Op::RenewToken(_)
+        | Op::CancelToken(_)
+        | Op::LookupToken(_)
         | Op::LookupSecret(_)
         | Op::PutPolicy(_)
         | Op::ListPolicies(_)

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
+use ozone_common::delegation::Identifier;
 use ozone_proto::consensus::v1::group_command;
 use ozone_proto::om::v1::om_request::Op;
 
@@ -146,6 +147,14 @@ actions! {
     RevokeSecret = "REVOKE_S3_SECRET", true;
     /// Find the secret of an access key, for verifying signatures.
     LookupSecret = "LOOKUP_S3_SECRET", false;
+    /// Make a delegation token.
+    IssueToken = "GET_DELEGATION_TOKEN", true;
+    /// Extend one.
+    RenewToken = "RENEW_DELEGATION_TOKEN", true;
+    /// End one.
+    CancelToken = "CANCEL_DELEGATION_TOKEN", true;
+    /// Find the password of one, for authenticating its holder.
+    LookupToken = "LOOKUP_DELEGATION_TOKEN", false;
     /// Make, replace or remove a policy of users and groups.
     PutPolicy = "PUT_POLICY", true;
     /// List them.
@@ -183,6 +192,8 @@ pub enum Resource {
     Grant(u64),
     /// A user's secret.
     Secret(String),
+    /// A delegation token, by its identifier.
+    Token(Bytes),
     /// A policy of users and groups.
     Policy(String),
     /// A user or group.
@@ -198,6 +209,10 @@ impl fmt::Display for Resource {
             Self::Key(volume, bucket, key) => write!(f, "/{volume}/{bucket}/{}", String::from_utf8_lossy(key)),
             Self::Grant(grant) => write!(f, "grant {grant}"),
             Self::Secret(user) => write!(f, "secret {user}"),
+            Self::Token(identifier) => match Identifier::decode(identifier) {
+                Ok(token) => write!(f, "{token}"),
+                Err(_) => f.write_str("a malformed token"),
+            },
             Self::Policy(name) => write!(f, "policy {name}"),
             Self::Identity(name) => write!(f, "identity {name}"),
         }
@@ -281,6 +296,10 @@ pub fn of(op: &Op) -> (Action, Resource) {
         Op::GetSecret(r) => (Action::GetSecret, Resource::Secret(r.user.clone())),
         Op::RevokeSecret(r) => (Action::RevokeSecret, Resource::Secret(r.user.clone())),
         Op::LookupSecret(_) => (Action::LookupSecret, Resource::Cluster),
+        Op::IssueToken(_) => (Action::IssueToken, Resource::Cluster),
+        Op::RenewToken(r) => (Action::RenewToken, Resource::Token(r.identifier.clone())),
+        Op::CancelToken(r) => (Action::CancelToken, Resource::Token(r.identifier.clone())),
+        Op::LookupToken(r) => (Action::LookupToken, Resource::Token(r.identifier.clone())),
         Op::PutPolicy(r) => (Action::PutPolicy, Resource::Policy(r.name.clone())),
         Op::ListPolicies(_) => (Action::ListPolicies, Resource::Cluster),
         Op::ChangeIdentity(r) => (Action::ChangeIdentity, Resource::Identity(r.name.clone())),

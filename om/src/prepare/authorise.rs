@@ -59,8 +59,12 @@ pub fn authorise(identity: &Identity, action: Action, resource: &Resource) -> Re
         _ => return denied("only clients and gateways use this service"),
     }
     match action {
-        Action::LookupSecret | Action::LookupBucket if identity.role == PeerRole::Gateway && identity.proven => Ok(()),
-        Action::LookupSecret | Action::LookupBucket => denied("only gateways do"),
+        Action::LookupSecret | Action::LookupBucket | Action::LookupToken
+            if identity.role == PeerRole::Gateway && identity.proven =>
+        {
+            Ok(())
+        }
+        Action::LookupSecret | Action::LookupBucket | Action::LookupToken => denied("only gateways do"),
         // The writer's side of block grants, and the state, belong to the process rather than to a user.
         Action::AcquireGrant
         | Action::RenewGrant
@@ -158,6 +162,9 @@ mod tests {
             (identity(gateway, true, ""), Action::LookupSecret, &Resource::Cluster, true),
             (identity(gateway, false, ""), Action::LookupSecret, &Resource::Cluster, false),
             (identity(client, false, "root"), Action::LookupSecret, &Resource::Cluster, false),
+            (identity(gateway, true, ""), Action::LookupToken, &Resource::Cluster, true),
+            (identity(client, false, "root"), Action::LookupToken, &Resource::Cluster, false),
+            (identity(gateway, true, ""), Action::IssueToken, &Resource::Cluster, false),
             (identity(gateway, true, ""), Action::LookupBucket, &bucket, true),
             (identity(client, false, "root"), Action::LookupBucket, &bucket, false),
             (identity(client, false, "alice"), Action::GetSecret, &alice, true),

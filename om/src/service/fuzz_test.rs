@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::service_test::{Setup, address, gateway, setup};
 
 const POLICY: &str = r#"{"Statement": {"Effect": "Allow", "Action": "s3:Get*", "Resource": "*"}}"#;
+const TOKEN: &str = "\0\x05alice\x04yarn\0\x01\x02\x03\0";
 
 /// One of each operation, good as far as numbers that a server draws allow.
 fn samples() -> Vec<Op> {
@@ -138,6 +139,10 @@ fn samples() -> Vec<Op> {
         Op::GetSecret(om::GetSecret { user: user.clone(), create: true, another: true }),
         Op::RevokeSecret(om::RevokeSecret { user: user.clone(), access_key: user.clone() }),
         Op::LookupSecret(om::LookupSecret { access_key: "AKIA".into(), ..Default::default() }),
+        Op::IssueToken(om::IssueToken { renewer: "yarn".into() }),
+        Op::RenewToken(om::RenewToken { identifier: TOKEN.into(), password: "pw".into() }),
+        Op::CancelToken(om::CancelToken { identifier: TOKEN.into(), password: "pw".into() }),
+        Op::LookupToken(om::LookupToken { identifier: TOKEN.into() }),
         Op::PutPolicy(om::PutPolicy { name: "read".into(), document: Some(POLICY.into()) }),
         Op::ListPolicies(om::ListPolicies { prefix: "r".into(), limit: 10, ..Default::default() }),
         Op::ChangeIdentity(om::ChangeIdentity { name: user.clone(), group: false, change: 1, what: "read".into() }),

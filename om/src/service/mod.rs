@@ -4,6 +4,7 @@
 
 mod acl;
 mod bucket;
+mod delegation;
 mod file;
 #[cfg(test)]
 mod fuzz_test;
@@ -284,6 +285,10 @@ impl<L: Log> Om<L> {
             Op::GetSecret(request) => self.get_secret(context, request).await,
             Op::RevokeSecret(request) => self.revoke_secret(context, request).await,
             Op::LookupSecret(request) => self.lookup_secret(request).await,
+            Op::IssueToken(request) => self.issue_token(context, request).await,
+            Op::RenewToken(request) => self.renew_token(context, request).await,
+            Op::CancelToken(request) => self.cancel_token(context, request).await,
+            Op::LookupToken(request) => self.lookup_token(request).await,
             Op::PutPolicy(request) => self.put_policy(context, request).await,
             Op::ListPolicies(request) => self.list_policies(request).await,
             Op::ChangeIdentity(request) => self.change_identity(context, request).await,

@@ -1,4 +1,4 @@
-//! `meta`: facts about the whole: how many `shards`, `buckets`, `grants` and `snapshots` there are.
+//! `meta`: facts about the whole: how many `shards`, `buckets`, `grants`, `snapshots` and `tokens` there are.
 //!
 //! Values are varint-free: a number of eight bytes, big-endian.
 
@@ -18,6 +18,8 @@ pub enum Fact {
     Grants,
     /// Number of snapshots of all buckets.
     Snapshots,
+    /// Number of delegation tokens, with the expired ones that are still stored.
+    Tokens,
 }
 
 impl Fact {
@@ -27,6 +29,7 @@ impl Fact {
             Self::Buckets => b"buckets",
             Self::Grants => b"grants",
             Self::Snapshots => b"snapshots",
+            Self::Tokens => b"tokens",
         }
     }
 }

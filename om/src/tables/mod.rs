@@ -6,6 +6,7 @@
 
 pub mod acl;
 pub mod bucket;
+pub mod delegation;
 pub mod deleted;
 pub mod event;
 pub mod grant;
@@ -63,6 +64,8 @@ pub const TABLES: &[(Table, TableOptions)] = &[
     (deleted::PARTS, TableOptions::Queue),
     (deleted::DIRECTORIES, TableOptions::Queue),
     (secret::TABLE, TableOptions::Rows),
+    (delegation::TABLE, TableOptions::Rows),
+    (delegation::EXPIRIES, TableOptions::Rows),
     (identity::TABLE, TableOptions::Rows),
     (identity::POLICIES, TableOptions::Rows),
     (usage::TABLE, TableOptions::Rows),

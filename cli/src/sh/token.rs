@@ -1,0 +1,158 @@
+//! `ozone sh token`: delegation tokens, in a credentials file that Hadoop's clients read.
+
+use std::collections::BTreeSet;
+use std::net::ToSocketAddrs;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+use clap::{Args, Subcommand};
+use ozone_client::proto::om::v1 as om;
+use ozone_common::Error;
+use ozone_common::delegation::{HDFS_KIND, Identifier, Token, WEBHDFS_KIND, decode_credentials, encode_credentials};
+use ozone_common::peer::write_private;
+use serde_json::json;
+
+use crate::connect::{ClusterArgs, Needs};
+use crate::render::{self, Output};
+
+/// Operations on delegation tokens
+#[derive(Subcommand, Debug)]
+pub enum Command {
+    /// Gets a token for 24 hours, and writes it to a file for HADOOP_TOKEN_FILE_LOCATION
+    Get {
+        /// Gateways as clients name them: hdfs://, ofs:// or webhdfs://, then HOST:PORT or a name service
+        #[arg(required = true, value_name = "URI")]
+        gateways: Vec<String>,
+        /// Who may renew it; '' for nobody [default: its owner]
+        #[arg(short, long, value_name = "USER")]
+        renewer: Option<String>,
+        #[command(flatten)]
+        file: TokenFile,
+    },
+    /// Makes a token valid for the next 24 hours, up to 7 days in all; for its renewer
+    Renew(TokenFile),
+    /// Ends a token; for its owner or its renewer
+    Cancel(TokenFile),
+    /// Shows what a token says, and its secret form for `delegation=` of WebHDFS
+    Print(TokenFile),
+}
+
+// Where a token is kept.
+#[derive(Args, Debug)]
+pub struct TokenFile {
+    /// The credentials file
+    #[arg(short = 't', long = "token", value_name = "FILE", default_value = "ozone.token")]
+    path: PathBuf,
+}
+
+impl Command {
+    /// Runs the command.
+    pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
+        match self {
+            Self::Get { gateways, renewer, file } => {
+                let services = services(&gateways)?;
+                let request = om::IssueToken { renewer: renewer.unwrap_or_else(|| cluster.user()) };
+                let issued = cluster.run(Needs::Om, None, |at| async move {
+                    Ok(at.client.issue_token(&at.context(), request).await?)
+                })?;
+                file.write(&issued, services)?;
+                file.show_expiry(output, issued.expires_ms)
+            }
+            Self::Renew(file) => {
+                let Token { identifier, password, .. } = file.read()?;
+                let renewed = cluster.run(Needs::Om, None, |at| async move {
+                    Ok(at.client.renew_token(&at.context(), om::RenewToken { identifier, password }).await?)
+                })?;
+                file.show_expiry(output, renewed.expires_ms)
+            }
+            Self::Cancel(file) => {
+                let Token { identifier, password, .. } = file.read()?;
+                cluster.run(Needs::Om, None, |at| async move {
+                    Ok(at.client.cancel_token(&at.context(), om::CancelToken { identifier, password }).await?)
+                })?;
+                Ok(output.line(format!("the token in {} is cancelled", file.path.display()))?)
+            }
+            Self::Print(file) => print(output, &file.read()?),
+        }
+    }
+}
+
+impl TokenFile {
+    /// Writes the same token once for each service.
+    fn write(&self, issued: &om::DelegationToken, services: Services) -> Result<()> {
+        let tokens = services.into_iter().map(|(kind, service)| Token {
+            identifier: issued.identifier.clone(),
+            password: issued.password.clone(),
+            kind: kind.into(),
+            service,
+        });
+        Ok(write_private(&self.path, &encode_credentials(&tokens.collect::<Vec<_>>()))?)
+    }
+
+    /// Reads the first token of a filesystem.
+    fn read(&self) -> Result<Token> {
+        let failure = || format!("cannot read a delegation token from `{}`", self.path.display());
+        let tokens = decode_credentials(&std::fs::read(&self.path).with_context(failure)?).with_context(failure)?;
+        tokens.into_iter().find(|token| token.kind == HDFS_KIND || token.kind == WEBHDFS_KIND).with_context(failure)
+    }
+
+    fn show_expiry(&self, output: Output, expires_ms: u64) -> Result<()> {
+        let until = render::time(expires_ms);
+        let people = || format!("the token in {} is valid until {until}", self.path.display());
+        Ok(output.show(&json!({ "expiryDate": until }), people)?)
+    }
+}
+
+fn print(output: Output, token: &Token) -> Result<()> {
+    let identifier = Identifier::decode(&token.identifier)?;
+    let facts = [
+        ("owner", render::name(identifier.owner.as_bytes())),
+        ("renewer", render::name(identifier.renewer.as_bytes())),
+        ("issueDate", render::time(identifier.issued_ms)),
+        ("maxDate", render::time(identifier.expires_max_ms)),
+        ("urlString", token.to_url_string()),
+    ];
+    let value: serde_json::Value = facts.iter().cloned().collect();
+    Ok(output.show(&value, || render::pairs(facts))?)
+}
+
+/// Kinds and services by which clients look for a token.
+type Services = BTreeSet<(&'static str, String)>;
+
+fn services(gateways: &[String]) -> Result<Services> {
+    let mut services = Services::new();
+    for uri in gateways {
+        let (kind, scheme, rest) = match uri.split_once("://") {
+            Some(("hdfs" | "ofs", rest)) => (HDFS_KIND, "hdfs", rest),
+            Some(("webhdfs" | "http", rest)) => (WEBHDFS_KIND, "webhdfs", rest),
+            _ => return Err(Error::invalid(format!("`{uri}`: hdfs://, ofs:// or webhdfs:// is needed")).into()),
+        };
+        let authority = rest.split('/').next().unwrap_or_default();
+        if authority.contains(':') {
+            // Java's client looks for the IP address by default, others for the name.
+            let addresses = authority.to_socket_addrs().with_context(|| format!("cannot resolve `{authority}`"))?;
+            services.extend(addresses.map(|address| (kind, address.to_string())));
+            services.insert((kind, authority.to_owned()));
+        } else {
+            services.insert((kind, format!("ha-{scheme}:{authority}")));
+        }
+    }
+    Ok(services)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn services_are_named_as_clients_look_for_them() {
+        for (uri, kind, service) in [
+            ("ofs://10.0.0.1:8021/vol1", HDFS_KIND, "10.0.0.1:8021"),
+            ("hdfs://lake", HDFS_KIND, "ha-hdfs:lake"),
+            ("http://10.0.0.1:14000", WEBHDFS_KIND, "10.0.0.1:14000"),
+        ] {
+            assert_eq!(services(&[uri.to_owned()]).unwrap(), Services::from([(kind, service.to_owned())]));
+        }
+        assert!(services(&["s3://lake".to_owned()]).is_err());
+    }
+}

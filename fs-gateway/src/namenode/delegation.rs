@@ -1,0 +1,49 @@
+//! Delegation tokens are issued, renewed and cancelled. The key-space manager keeps them and judges who may.
+
+use ozone_client::proto::om::v1::{CancelToken, IssueToken, RenewToken};
+use ozone_common::delegation::HDFS_KIND;
+
+use super::Call;
+use crate::auth::{Proof, short_name};
+use crate::error::{Answer, Exception, Fault};
+use crate::hadoop::{
+    GetDelegationTokenRequest, GetDelegationTokenResponse, RenewDelegationTokenResponse, Token, TokenRequest, Void,
+};
+
+pub async fn get(call: &Call, request: GetDelegationTokenRequest) -> Answer<GetDelegationTokenResponse> {
+    let config = &call.gateway.config;
+    if !config.security_enabled && !config.always_issue_tokens {
+        return Ok(GetDelegationTokenResponse { token: None });
+    }
+    refuse_holder(call, "issued")?;
+    let request = IssueToken { renewer: short_name(&request.renewer).into() };
+    let issued = call.fs.client().issue_token(&call.ctx, request).await?;
+    // The client fills in the service, by the name that it knows us by.
+    let (kind, service) = (HDFS_KIND.into(), String::new());
+    let token = Token { identifier: issued.identifier, password: issued.password, kind, service };
+    Ok(GetDelegationTokenResponse { token: Some(token) })
+}
+
+pub async fn renew(call: &Call, request: TokenRequest) -> Answer<RenewDelegationTokenResponse> {
+    refuse_holder(call, "renewed")?;
+    let Token { identifier, password, .. } = request.token;
+    let renewed = call.fs.client().renew_token(&call.ctx, RenewToken { identifier, password }).await?;
+    Ok(RenewDelegationTokenResponse { new_expiry_time: renewed.expires_ms })
+}
+
+pub async fn cancel(call: &Call, request: TokenRequest) -> Answer<Void> {
+    let Token { identifier, password, .. } = request.token;
+    call.fs.client().cancel_token(&call.ctx, CancelToken { identifier, password }).await?;
+    Ok(Void {})
+}
+
+/// A stolen token must not buy its thief more time.
+fn refuse_holder(call: &Call, what: &str) -> Answer<()> {
+    match call.proof {
+        Proof::Claim => Ok(()),
+        Proof::Token { .. } => {
+            let text = format!("a token cannot be {what} for a client that authenticated by token");
+            Err(Fault::new(Exception::AccessControl, text))
+        }
+    }
+}

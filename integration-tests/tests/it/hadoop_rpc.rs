@@ -1,0 +1,78 @@
+//! Hadoop's RPC from a raw socket: what no real client sends gets a clear answer, and the gateway goes on.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use ozone_integration_tests::Cluster;
+
+const HELLO: &[u8] = b"hrpc\x09\0\0";
+const PROTOCOL: &[u8] = b"org.apache.hadoop.hdfs.protocol.ClientProtocol";
+
+/// Bytes with their length before them.
+fn delimited(bytes: &[u8]) -> Vec<u8> {
+    assert!(bytes.len() < 128);
+    [&[bytes.len() as u8][..], bytes].concat()
+}
+
+/// A field of protocol buffers.
+fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
+    [vec![(number << 3) | 2], delimited(bytes)].concat()
+}
+
+/// A message: the header of call `id`, and further parts.
+fn frame(id: i8, parts: &[Vec<u8>]) -> Vec<u8> {
+    let zigzag = ((id << 1) ^ (id >> 7)) as u8;
+    let mut body = delimited(&[vec![0x08, 2, 0x18, zigzag], field(4, &[7; 16])].concat());
+    body.extend(parts.iter().flat_map(|part| delimited(part)));
+    [(body.len() as u32).to_be_bytes().to_vec(), body].concat()
+}
+
+fn after_hello(bytes: &[u8]) -> Vec<u8> {
+    [HELLO, bytes].concat()
+}
+
+fn after_context(bytes: &[u8]) -> Vec<u8> {
+    let context = [field(2, &field(1, b"alice")), field(3, PROTOCOL)].concat();
+    [HELLO, frame(-3, &[context]).as_slice(), bytes].concat()
+}
+
+fn call(method: &str, request: Vec<u8>) -> Vec<u8> {
+    let header = [field(1, method.as_bytes()), field(2, PROTOCOL), vec![0x18, 1]].concat();
+    after_context(&frame(0, &[header, request]))
+}
+
+/// The first answer on a new connection.
+fn ask(address: &str, bytes: &[u8]) -> String {
+    let mut stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    stream.write_all(bytes).unwrap();
+    let mut length = [0; 4];
+    stream.read_exact(&mut length).unwrap();
+    let mut answer = vec![0; u32::from_be_bytes(length) as usize];
+    stream.read_exact(&mut answer).unwrap();
+    String::from_utf8_lossy(&answer).into_owned()
+}
+
+#[test]
+fn bad_input_is_answered_with_an_exception() {
+    let cluster = Cluster::single();
+    let address = cluster.variable("OZONE_HDFS_URI").trim_start_matches("hdfs://");
+    let unasked_token = [vec![0x10, 2], field(4, &field(1, b"TOKEN"))].concat();
+    for (sent, expected) in [
+        (b"hrpc\x08\0\0".to_vec(), "RPC$VersionMismatch"),
+        (after_hello(&[0, 0x10, 0, 0]), "1048576 bytes before the connection's context"),
+        (after_context(&[0x7f, 0xff, 0xff, 0xff]), "a request of 2147483647 bytes"),
+        (after_hello(&[0, 0, 0, 3, 2, 0xff, 0xff]), "java.io.IOException"),
+        (after_hello(&frame(0, &[])), "a call before the connection's context"),
+        (after_hello(&frame(-33, &[unasked_token])), "SASL: a message out of order"),
+        (call("getFileInfo", vec![0xff; 3]), "the request of getFileInfo does not read"),
+        (call("makeCoffee", Vec::new()), "Unknown method makeCoffee"),
+        (call("getFileInfo", field(1, b"/a/../b")), "InvalidPathException"),
+    ] {
+        let answer = ask(address, &sent);
+        assert!(answer.contains(expected), "{expected}: {answer:?}");
+    }
+    let answer = ask(address, &call("getFileInfo", field(1, b"/")));
+    assert!(!answer.contains("Exception"), "{answer:?}");
+}

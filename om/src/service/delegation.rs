@@ -1,0 +1,40 @@
+//! Delegation tokens.
+
+use bytes::Bytes;
+use ozone_common::Error;
+use ozone_proto::om::v1::{self as om, om_response::Op};
+
+use super::secret::check_name;
+use super::{Context, Om, reply};
+use crate::core::command::{Command, TokenChange};
+use crate::core::delegation;
+use crate::log::Log;
+use crate::tables::delegation::TokenRow;
+
+impl<L: Log> Om<L> {
+    pub(super) async fn issue_token(&self, context: &Context<'_>, request: om::IssueToken) -> Result<Bytes, Error> {
+        check_name(context.identity.user.clone(), "owner")?;
+        let renewer = if request.renewer.is_empty() { String::new() } else { check_name(request.renewer, "renewer")? };
+        let mut password = vec![0; 32];
+        self.env.rng.fill(&mut password);
+        self.change(context, Command::Token(TokenChange::Issue { renewer, password: password.into() })).await
+    }
+
+    pub(super) async fn renew_token(&self, context: &Context<'_>, request: om::RenewToken) -> Result<Bytes, Error> {
+        self.change(context, Command::Token(TokenChange::Renew(request))).await
+    }
+
+    pub(super) async fn cancel_token(&self, context: &Context<'_>, request: om::CancelToken) -> Result<Bytes, Error> {
+        self.change(context, Command::Token(TokenChange::Cancel(request))).await
+    }
+
+    /// Linearizable: no gateway finds a token after its cancellation was answered.
+    pub(super) async fn lookup_token(&self, request: om::LookupToken) -> Result<Bytes, Error> {
+        self.log.read_barrier().await?;
+        let (store, identifier) = (self.log.store(), request.identifier);
+        let (token, row) = delegation::find(&*store, &identifier, self.env.clock.now_ms())?;
+        let TokenRow { password, expires_ms } = row;
+        let admin = self.config.admins.contains(&token.owner);
+        Ok(reply(Op::DelegationToken(om::DelegationToken { identifier, password, expires_ms, admin })))
+    }
+}
