@@ -1,5 +1,8 @@
 //! CRC32C over fixed windows: computed by the writer, stored, returned with reads, verified by the reader.
 
+#[cfg(target_arch = "x86_64")]
+mod lanes;
+
 use crc_fast::CrcAlgorithm;
 
 use crate::limits::BYTES_PER_CHECKSUM;
@@ -65,23 +68,30 @@ const WINDOW_SHIFT: u32 = shift(BYTES_PER_CHECKSUM as u64);
 
 /// CRC32C of each window of [`BYTES_PER_CHECKSUM`] bytes; the last may be shorter. Empty for no bytes.
 pub fn windows(bytes: &[u8]) -> Vec<u32> {
-    bytes.chunks(BYTES_PER_CHECKSUM).map(crc32c).collect()
+    windows_of_size(bytes, BYTES_PER_CHECKSUM)
+}
+
+/// The same of windows of `size` bytes, at least 1.
+pub fn windows_of_size(bytes: &[u8], size: usize) -> Vec<u32> {
+    let mut crcs = Vec::with_capacity(bytes.len().div_ceil(size));
+    #[cfg(target_arch = "x86_64")]
+    let bytes = lanes::sum(bytes, size, &mut crcs);
+    crcs.extend(bytes.chunks(size).map(crc32c));
+    crcs
 }
 
 /// [`windows`] of bytes in pieces that end anywhere.
 pub fn windows_of_pieces<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Vec<u32> {
     let mut crcs: Vec<u32> = Vec::new();
-    let mut begun = 0;
-    for mut piece in pieces {
-        while !piece.is_empty() {
-            let (part, rest) = piece.split_at(piece.len().min(BYTES_PER_CHECKSUM - begun));
-            match crcs.last_mut().filter(|_| begun > 0) {
-                Some(window) => *window = crc32c_combine(*window, crc32c(part), part.len() as u64),
-                None => crcs.push(crc32c(part)),
-            }
-            begun = (begun + part.len()) % BYTES_PER_CHECKSUM;
-            piece = rest;
+    let mut length = 0_usize;
+    for piece in pieces {
+        let missing = length.next_multiple_of(BYTES_PER_CHECKSUM) - length;
+        let (part, rest) = piece.split_at(piece.len().min(missing));
+        if let Some(window) = crcs.last_mut().filter(|_| !part.is_empty()) {
+            *window = crc32c_combine(*window, crc32c(part), part.len() as u64);
         }
+        crcs.extend(windows(rest));
+        length += piece.len();
     }
     crcs
 }
@@ -91,7 +101,7 @@ pub fn first_mismatch(bytes: &[u8], crcs: &[u32]) -> Option<usize> {
     if bytes.len().div_ceil(BYTES_PER_CHECKSUM) != crcs.len() {
         return Some(crcs.len());
     }
-    bytes.chunks(BYTES_PER_CHECKSUM).zip(crcs).position(|(window, crc)| crc32c(window) != *crc)
+    windows(bytes).iter().zip(crcs).position(|(is, said)| is != said)
 }
 
 /// CRC32C of `length` bytes from the CRCs of their windows.
@@ -116,6 +126,13 @@ mod tests {
         fn combining_is_computing_over_both(bytes in prop::collection::vec(any::<u8>(), 0..3000), at in 0..3000_usize) {
             let (first, second) = bytes.split_at(at.min(bytes.len()));
             prop_assert_eq!(crc32c_combine(crc32c(first), crc32c(second), second.len() as u64), crc32c(&bytes));
+        }
+
+        #[test]
+        fn windows_of_any_size_are_summed_as_each_alone(bytes in prop::collection::vec(any::<u8>(), 0..3000), size in 1..70_usize) {
+            for size in [size, 8 * size] {
+                prop_assert_eq!(windows_of_size(&bytes, size), bytes.chunks(size).map(crc32c).collect::<Vec<_>>());
+            }
         }
 
         #[test]
