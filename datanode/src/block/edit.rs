@@ -462,7 +462,7 @@ impl<'a> Edit<'a> {
         if self.pieces_of.contains(&block) {
             self.flush()?;
         }
-        self.index.pieces(block, 0)
+        self.index.pieces(block)
     }
 
     fn drop_piece(&mut self, replica: &Arc<Replica>, block: BlockId, piece: &Piece) {
@@ -510,7 +510,7 @@ impl<'a> Edit<'a> {
     /// Puts right what the index says of a final block that is still there; totals were right all the time. False where it is so already.
     pub(crate) fn mend(mut self, block: BlockId, row: BlockRow, pieces: &[Piece]) -> Result<bool, Error> {
         let Some(before) = self.row(block)? else { return Ok(false) };
-        let pieces_before = self.index.pieces(block, 0)?;
+        let pieces_before = self.index.pieces(block)?;
         // Which segment ended it, and what was promised meanwhile, are nobody's concern once it is final.
         let row = BlockRow { promised: before.promised.max(row.epoch), ended_in: before.ended_in, ..row };
         if before == row && pieces_before == pieces {

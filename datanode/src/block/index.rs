@@ -197,23 +197,32 @@ impl Index {
         Ok(())
     }
 
-    /// The chunks of a block that reach beyond `from`, in order; all of them for 0.
-    pub(crate) fn pieces(&self, block: BlockId, from: u64) -> Result<Vec<Piece>, Error> {
+    /// The chunks of a block, in order.
+    pub(crate) fn pieces(&self, block: BlockId) -> Result<Vec<Piece>, Error> {
         let (first, end) = block_span(block, 1);
-        let start =
-            self.piece_at(block, from)?.map_or_else(|| first.to_vec(), |piece| piece_key(block, piece.offset).to_vec());
-        self.scan(&self.store, PIECES, &start, &end)?.map(|row| self.piece_row(&row.map_err(failed)?)).collect()
+        self.scan(&self.store, PIECES, &first, &end)?.map(|row| self.piece_row(&row.map_err(failed)?)).collect()
+    }
+
+    /// The chunks that hold the bytes `from..=last` of a block, last first. No others are looked at: a block has hundreds.
+    pub(crate) fn pieces_back(&self, block: BlockId, from: u64, last: u64) -> Result<Vec<Piece>, Error> {
+        let (first, _) = block_span(block, 1);
+        let last = piece_key(block, u32::try_from(last).unwrap_or(u32::MAX));
+        let rows = self.store.scan(PIECES, Bound::Included(&first), Bound::Included(&last), Direction::Reverse);
+        let mut pieces = Vec::new();
+        for row in rows.map_err(failed)? {
+            let piece = self.piece_row(&row.map_err(failed)?)?;
+            let is_first = u64::from(piece.offset) <= from;
+            pieces.push(piece);
+            if is_first {
+                break;
+            }
+        }
+        Ok(pieces)
     }
 
     /// The chunk that holds byte `at` of a block.
     pub(crate) fn piece_at(&self, block: BlockId, at: u64) -> Result<Option<Piece>, Error> {
-        let (first, _) = block_span(block, 1);
-        let last = piece_key(block, u32::try_from(at).unwrap_or(u32::MAX));
-        let mut rows = self
-            .store
-            .scan(PIECES, Bound::Included(&first), Bound::Included(&last), Direction::Reverse)
-            .map_err(failed)?;
-        rows.next().map(|row| self.piece_row(&row.map_err(failed)?)).transpose()
+        Ok(self.pieces_back(block, at, at)?.pop())
     }
 
     /// Whether a block was deleted.

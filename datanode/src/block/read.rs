@@ -143,7 +143,7 @@ impl Source<'_> {
                     let PieceRow { place, length, block_crc } = piece.row;
                     Record { offset: piece.offset.into(), place, length, block_crc: Some(block_crc) }
                 };
-                self.volume.index.pieces(block, 0)?.iter().map(record).collect()
+                self.volume.index.pieces(block)?.iter().map(record).collect()
             }
         };
         let mut end = 0;
@@ -279,15 +279,8 @@ impl Plan {
         let records = match row.body {
             Body::Whole(place) => vec![(0, place, row.stored())],
             Body::Pieces => {
-                let mut records: Vec<_> = volume
-                    .index
-                    .pieces(block, at)?
-                    .iter()
-                    .map(|piece| (u64::from(piece.offset), piece.row.place, piece.row.length))
-                    .filter(|(offset, ..)| *offset < end)
-                    .collect();
-                records.reverse();
-                records
+                let record = |piece: &index::Piece| (u64::from(piece.offset), piece.row.place, piece.row.length);
+                volume.index.pieces_back(block, at, end - 1)?.iter().map(record).collect()
             }
         };
         Ok(Self { volume, replica, block, row, records, current: None, at, end, block_length })

@@ -52,5 +52,5 @@ pub(crate) fn mend(volume: &DiskVolume, replica: &Replica, block: BlockId) -> Re
     }
     edit.commit()?;
     let Some(row) = aside.block(block)?.filter(|row| row.is_final) else { return Ok(false) };
-    volume.index.edit().mend(block, row, &aside.pieces(block, 0)?)
+    volume.index.edit().mend(block, row, &aside.pieces(block)?)
 }

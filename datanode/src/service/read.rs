@@ -23,6 +23,9 @@ use crate::copy::{Kind, Pace};
 use crate::metrics::ServiceMetrics;
 use crate::store::{Piece, Read, ReadPlan};
 
+/// LIMIT: pieces that a client's read gets in one turn at the disk: each change of threads costs as much as a piece.
+const PIECES_PER_TURN: u32 = 4;
+
 /// What the rest of a read needs.
 struct Rest {
     plan: ReadPlan,
@@ -124,19 +127,30 @@ impl Rest {
         }
     }
 
+    /// Reads pieces on a thread that may wait, and sends all but the last of them from there.
     async fn wait_for_disk(mut self) -> Result<(Self, Result<Piece>), tokio::task::JoinError> {
         self.metrics.uncached_reads.increment(1);
-        let began = Instant::now();
+        let mut began = Instant::now();
         let _turn = match self.plan.turn().await {
             Ok(turn) => turn,
             Err(error) => return Ok((self, Err(error))),
         };
         tokio::task::spawn_blocking(move || {
-            let piece = self.plan.next_piece(self.answer.reply.lent());
-            if self.pace.is_none() {
-                self.metrics.foreground.waited(Kind::Read, began, Instant::now());
+            let mut left = PIECES_PER_TURN;
+            loop {
+                let piece = self.plan.next_piece(self.answer.reply.lent());
+                if self.pace.is_some() {
+                    return (self, piece);
+                }
+                let now = Instant::now();
+                self.metrics.foreground.waited(Kind::Read, std::mem::replace(&mut began, now), now);
+                left -= 1;
+                let goes_on = left > 0 && self.answer.reply.has_room() && !self.answer.reply.is_closed();
+                match piece {
+                    Ok(piece) if goes_on && !piece.last => send(piece, &mut self.answer, &self.metrics),
+                    piece => return (self, piece),
+                }
             }
-            (self, piece)
         })
         .await
     }
