@@ -1,6 +1,5 @@
 //! What all connections share.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -22,6 +21,7 @@ use crate::data::Holdings;
 use crate::error::{Answer, Exception, Fault};
 use crate::inodes::Inodes;
 use crate::recent::Recent;
+use crate::topology::Topology;
 
 /// What a stream of bytes takes at most, in either direction: what `ozone_client` keeps on its way, with the usual tuning.
 pub(crate) const STREAM: u64 = 8 << 20;
@@ -76,7 +76,7 @@ pub(crate) struct Gateway {
     /// The cluster's name to clients of HDFS.
     pub pool: String,
     /// Where bytes are brought and fetched.
-    pub data_port: u16,
+    pub topology: Topology,
     /// By lease.
     pub open: Recent<u64, OpenFile>,
     /// Leases that ended with their file's last block: the client says later that it is done.
@@ -111,10 +111,10 @@ impl Gateway {
                 metrics::counter!("ozone_fs_memory_waits_total"),
             ),
             holdings: Holdings::new(config.standby_memory_max),
+            topology: Topology::new(data_port, &config.others),
             config,
             key: hmac::Key::new(hmac::HMAC_SHA256, &key),
             pool: format!("BP-{cluster}"),
-            data_port,
             open: Recent::new(FILES_MAX),
             closed: Recent::new(FILES_MAX),
             located: Recent::new(LOCATED_MAX),
@@ -169,14 +169,5 @@ impl Gateway {
             Ok(()) => Ok(()),
             Err(error) => Err(error.context(format_args!("fs.root `{}`", self.config.root)).into()),
         }
-    }
-
-    /// Where clients who reached us at `ip` bring and fetch bytes: here first, then at the others.
-    pub fn data_addresses(&self, ip: IpAddr) -> impl Iterator<Item = (String, u16)> {
-        let others = self.config.others.iter().filter_map(|other| {
-            let (host, port) = other.rsplit_once(':')?;
-            Some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
-        });
-        std::iter::once((ip.to_canonical().to_string(), self.data_port)).chain(others)
     }
 }

@@ -22,6 +22,7 @@ mod rpc;
 mod served_test;
 mod server;
 mod ticket;
+mod topology;
 mod webhdfs;
 
 /// Hadoop's messages.

@@ -18,7 +18,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::config::Config;
 use crate::gateway::Gateway;
-use crate::{data, rpc, webhdfs};
+use crate::{data, rpc, topology, webhdfs};
 
 /// What block tokens' key is derived for.
 const TICKET_PURPOSE: &[u8] = b"ozone hdfs block token v1";
@@ -90,6 +90,7 @@ pub async fn start(
     listen(serving, rpc, "HDFS", rpc::serve);
     listen(serving, ofs, "ofs", rpc::serve_volumes);
     listen(serving, data, "HDFS data", data::serve);
+    tasks.spawn(shutdown.clone().run_until_cancelled_owned(topology::follow_racks(gateway.clone())));
     tasks.spawn(health::serve(http, gateway.fs.client().clone(), shutdown.clone()));
     tracing::info!(%address, %rpc_address, %data_address, "filesystem gateway serves");
     Ok(Handle { address, rpc_address, tasks, shutdown, gateway })

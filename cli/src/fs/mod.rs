@@ -354,7 +354,7 @@ impl Command {
                 for path in from {
                     let source = tree.find(path)?;
                     let target = tree.target(to, source.name(), from.len() > 1).await?;
-                    tree.fs.rename(&tree.context(), &source, &target, false).await?;
+                    tree.fs.rename(&tree.context(), &source, &target, false, 0).await?;
                 }
             }
             Self::Rm { recursive, force, skip_trash, paths } => {

@@ -205,10 +205,18 @@ impl FileSystem {
     }
 
     /// Gives a file or directory another path in its bucket, in one step. `replace` lets a file take the place of a file, and a directory that of an empty one.
+    /// `call`, unless it is 0, names the request of somebody who may repeat it through another client: it succeeds again while the entry is where it put it.
     ///
     /// # Errors
     /// `KeyNotFound`, `DirectoryNotFound`: no source, or no directory for the target; `KeyAlreadyExists`; `InvalidArgument`: into itself, or another bucket.
-    pub async fn rename(&self, ctx: &CallContext, from: &Place, to: &Place, replace: bool) -> Result<(), Error> {
+    pub async fn rename(
+        &self,
+        ctx: &CallContext,
+        from: &Place,
+        to: &Place,
+        replace: bool,
+        call: u64,
+    ) -> Result<(), Error> {
         let (Place::In(bucket, from), Place::In(other, to)) = (from, to) else {
             return Err(Error::invalid("volumes and buckets cannot be renamed"));
         };
@@ -220,7 +228,7 @@ impl FileSystem {
             return Err(Error::invalid("the root of a bucket cannot be renamed, nor anything take its place"));
         }
         let (bucket, from, to) = (Some(bucket.clone()), from.clone(), to.clone());
-        let request = om::RenameKey { bucket, from, to, replace, ..om::RenameKey::default() };
+        let request = om::RenameKey { bucket, from, to, replace, call, ..om::RenameKey::default() };
         self.client.rename_key(ctx, request).await.map(drop)
     }
 
@@ -228,24 +236,33 @@ impl FileSystem {
     ///
     /// # Errors
     /// Only those that are nobody's request's fault.
-    pub async fn move_to(&self, ctx: &CallContext, from: &Place, to: &Place) -> Result<Option<Place>, Error> {
-        let Some(source) = self.look(ctx, from).await? else { return Ok(None) };
-        if from == to && !source.is_directory {
-            return Ok(Some(to.clone()));
+    pub async fn move_to(
+        &self,
+        ctx: &CallContext,
+        from: &Place,
+        to: &Place,
+        call: u64,
+    ) -> Result<Option<Place>, Error> {
+        if from == to {
+            return Ok(self.look(ctx, from).await?.filter(|it| !it.is_directory).map(|_| to.clone()));
         }
-        let to = match self.look(ctx, to).await {
-            Ok(Some(target)) if target.is_directory => to.join(from.name())?,
-            Ok(Some(_)) => return Ok(None),
-            Ok(None) => to.clone(),
-            Err(error) if error.code == ErrorCode::NotADirectory => return Ok(None),
-            Err(error) => return Err(error),
-        };
-        match self.rename(ctx, from, &to, false).await {
+        // Mostly nothing is there, and one question does.
+        if let Some(to) = self.try_rename(ctx, from, to.clone(), call).await? {
+            return Ok(Some(to));
+        }
+        match self.look(ctx, to).await {
+            Ok(Some(target)) if target.is_directory => self.try_rename(ctx, from, to.join(from.name())?, call).await,
+            Err(error) if error.code != ErrorCode::NotADirectory => Err(error),
+            _ => Ok(None),
+        }
+    }
+
+    async fn try_rename(&self, ctx: &CallContext, from: &Place, to: Place, call: u64) -> Result<Option<Place>, Error> {
+        match self.rename(ctx, from, &to, false, call).await {
+            Err(error) if is_absent(&error) => Ok(None),
             Ok(()) => Ok(Some(to)),
             Err(error) => match error.code {
-                ErrorCode::KeyNotFound
-                | ErrorCode::DirectoryNotFound
-                | ErrorCode::KeyAlreadyExists
+                ErrorCode::KeyAlreadyExists
                 | ErrorCode::NotADirectory
                 | ErrorCode::NotAFile
                 | ErrorCode::InvalidArgument => Ok(None),

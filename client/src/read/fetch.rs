@@ -79,10 +79,13 @@ impl Source {
 }
 
 /// Verified bytes and their CRC32C where they are whole windows.
+#[derive(Clone)]
 pub(crate) struct Piece {
     pub bytes: Bytes,
     /// CRC32C of `bytes`; `None` where a window was cut.
     pub crc32c: Option<u32>,
+    /// CRC32C of each of their windows; empty where these are not at hand.
+    pub windows: Vec<u32>,
 }
 
 enum State {
@@ -258,7 +261,8 @@ impl Fetch {
         self.at = data.offset + to;
         self.step.as_mut().reset(now + self.client.inner.tuning.step_timeout.duration());
         self.hedge = None;
-        Ok(Piece { bytes: payload.slice(from as usize..to as usize), crc32c: whole.then_some(crc32c) })
+        let windows = if whole { data.crcs } else { Vec::new() };
+        Ok(Piece { windows, bytes: payload.slice(from as usize..to as usize), crc32c: whole.then_some(crc32c) })
     }
 
     /// The others were slower: that is remembered, and they can be asked again.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use ozone_common::checksum::crc32c_combine;
+use ozone_common::checksum::{crc32c_combine, windows};
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_proto::om::v1::{BucketAddress, KeyFound, LookupKey};
 use tokio::time::timeout_at;
@@ -83,6 +83,8 @@ pub struct KeyReader {
     planned: u64,
     fetches: VecDeque<Stretch>,
     running: Option<Running>,
+    /// Of the bytes that were given last.
+    windows: Vec<u32>,
     refreshing: Option<BoxFuture<'static, Result<KeyFound, Error>>>,
     refreshes: u32,
     begun: bool,
@@ -131,6 +133,7 @@ impl Client {
             planned: range.start,
             fetches: VecDeque::new(),
             running: None,
+            windows: Vec::new(),
             refreshing: None,
             refreshes: 0,
             begun: false,
@@ -157,6 +160,17 @@ impl KeyReader {
             Ok(outcome) => outcome,
             Err(_) => Err(Error::new(ErrorCode::DeadlineExceeded, "no byte of the key could be had in time")),
         }
+    }
+
+    /// [`KeyReader::next`] with the CRC32C of each 16 KiB of the bytes, for whoever passes them on: mostly those that their writer made.
+    ///
+    /// # Errors
+    /// As [`KeyReader::next`].
+    pub async fn next_summed(&mut self) -> Result<Option<(Bytes, Vec<u32>)>, Error> {
+        self.windows.clear();
+        let Some(bytes) = self.next().await? else { return Ok(None) };
+        let crcs = if self.windows.is_empty() { windows(&bytes) } else { std::mem::take(&mut self.windows) };
+        Ok(Some((bytes, crcs)))
     }
 
     /// Bytes that are still to come.
@@ -251,6 +265,7 @@ impl KeyReader {
             .with_retry(if self.begun { RetryClass::Never } else { RetryClass::Same }));
         }
         self.at += length;
+        self.windows = piece.windows;
         self.begun = true;
         self.refreshes = 0;
         Ok(piece.bytes)

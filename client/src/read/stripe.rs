@@ -253,7 +253,7 @@ impl Shards<'_> {
         let mut made: Vec<(usize, Buffer)> = missing.iter().map(|cell| (cell.shard, PAYLOADS.take(count))).collect();
         Codec::new(self.code).reconstruct(&present, &mut made)?;
         for (shard, bytes) in made {
-            let pieces = vec![Piece { bytes: bytes.freeze(), crc32c: None }];
+            let pieces = vec![Piece { bytes: bytes.freeze(), crc32c: None, windows: Vec::new() }];
             self.got.insert(shard, Got { at: from, pieces });
         }
         Ok(true)
@@ -262,12 +262,12 @@ impl Shards<'_> {
     /// The bytes of a cell, which are there, with their checksums.
     fn take(&self, cell: &Cell) -> Vec<Piece> {
         let Some(got) = self.got.get(&cell.shard) else { return Vec::new() };
-        let summed = |bytes: Bytes| Piece { crc32c: Some(crc32c(&bytes)), bytes };
+        let summed = |bytes: Bytes| Piece { crc32c: Some(crc32c(&bytes)), bytes, windows: Vec::new() };
         if got.range() != (cell.offset..cell.offset + cell.length) {
             return vec![summed(got.rows(cell.offset, cell.length as usize))];
         }
         let piece = |piece: &Piece| match piece.crc32c {
-            Some(_) => Piece { bytes: piece.bytes.clone(), ..*piece },
+            Some(_) => piece.clone(),
             None => summed(piece.bytes.clone()),
         };
         got.pieces.iter().map(piece).collect()

@@ -8,7 +8,8 @@ use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use ozone_client::memory::{Memory, Reservation};
-use ozone_common::checksum::crc32c;
+use ozone_common::checksum::{crc32, windows, windows_of_size};
+use ozone_common::limits::BYTES_PER_CHECKSUM;
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -25,8 +26,8 @@ const CRC: usize = 4;
 pub(super) const NO_CHECKSUM: u32 = 0;
 pub(super) const CRC32: u32 = 1;
 pub(super) const CRC32C: u32 = 2;
-/// Of those that are sent. Each checksum is a little work for the client, which takes what it is told.
-pub(super) const CHECKSUM: Checksum = Checksum { r#type: CRC32C, bytes_per_checksum: 4 << 10 };
+/// Of those that are sent. A client takes what it is told, so it gets those that are stored.
+pub(super) const CHECKSUM: Checksum = Checksum { r#type: CRC32C, bytes_per_checksum: BYTES_PER_CHECKSUM as u32 };
 
 /// One that came.
 pub(super) struct Packet {
@@ -78,41 +79,46 @@ impl Packet {
 
     /// Compares the data with its checksums.
     pub fn verify(&self, by: &Checksum) -> io::Result<()> {
-        let of = match by.r#type {
+        let size = by.bytes_per_checksum.max(1) as usize;
+        let crcs = match by.r#type {
             NO_CHECKSUM => return Ok(()),
-            CRC32 => |bytes: &[u8]| ozone_common::checksum::crc32(bytes),
-            CRC32C => crc32c,
+            _ if self.checksums.len() != CRC * self.data.len().div_ceil(size) => {
+                return Err(malformed(format!(
+                    "{} checksums for {} bytes",
+                    self.checksums.len() / CRC,
+                    self.data.len()
+                )));
+            }
+            CRC32 => self.data.chunks(size).map(crc32).collect(),
+            CRC32C => windows_of_size(&self.data, size),
             other => return Err(malformed(format!("checksums of type {other} are not known"))),
         };
-        let mut sums = self.checksums.chunks_exact(CRC);
-        let stretches = self.data.chunks(by.bytes_per_checksum.max(1) as usize);
-        if sums.len() != stretches.len() {
-            return Err(malformed(format!("{} checksums for {} bytes", sums.len(), self.data.len())));
+        match self.checksums.as_chunks::<CRC>().0.iter().map(|crc| u32::from_be_bytes(*crc)).eq(crcs) {
+            true => Ok(()),
+            false => Err(malformed("the bytes are not those that their checksum was made of")),
         }
-        for stretch in stretches {
-            if sums.next() != Some(&of(stretch).to_be_bytes()[..]) {
-                return Err(malformed("the bytes are not those that their checksum was made of"));
-            }
-        }
-        Ok(())
     }
 }
 
 /// One to be sent, with [`CHECKSUM`].
 pub(super) fn of(header: PacketHeader, data: Bytes) -> impl Buf {
-    let header = PacketHeader { data_len: data.len() as i32, ..header };
-    head(&header, &data, CHECKSUM.bytes_per_checksum as usize).chain(data)
+    let crcs = windows(&data);
+    of_summed(header, data, &crcs)
+}
+
+/// The same where the checksums are known.
+pub(super) fn of_summed(header: PacketHeader, data: Bytes, crcs: &[u32]) -> impl Buf + use<> {
+    head(&PacketHeader { data_len: data.len() as i32, ..header }, crcs).chain(data)
 }
 
 /// All of a packet but its data.
-fn head(header: &PacketHeader, data: &[u8], bytes_per_checksum: usize) -> Bytes {
-    let checksums = data.chunks(bytes_per_checksum);
-    let (own, sums) = (header.encoded_len(), checksums.len() * CRC);
+fn head(header: &PacketHeader, crcs: &[u32]) -> Bytes {
+    let (own, sums) = (header.encoded_len(), crcs.len() * CRC);
     let mut head = BytesMut::with_capacity(4 + 2 + own + sums);
-    head.put_u32((4 + sums + data.len()) as u32);
+    head.put_u32((4 + sums) as u32 + header.data_len as u32);
     head.put_u16(own as u16);
     header.encode(&mut head).expect("a buffer grows");
-    checksums.for_each(|stretch| head.put_u32(crc32c(stretch)));
+    crcs.iter().for_each(|crc| head.put_u32(*crc));
     head.freeze()
 }
 
@@ -157,7 +163,7 @@ mod tests {
         let by = Checksum { r#type: CRC32C, bytes_per_checksum: 512 };
         for length in [0, 1, 512, 1300] {
             let data = vec![7; length];
-            let whole = [&head(&header(length), &data, 512)[..], &data].concat();
+            let whole = [&head(&header(length), &windows_of_size(&data, 512))[..], &data].concat();
             let packet = read(&mut &whole[..]).await.unwrap();
             assert_eq!((&packet.header, &packet.data[..]), (&header(length), &data[..]));
             packet.verify(&by).unwrap();

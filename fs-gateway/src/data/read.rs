@@ -90,7 +90,7 @@ pub(super) async fn read_block(wire: &mut Wire, gateway: &Gateway, request: OpRe
     // The answer goes with the first packet and the end with the last: a small read wakes its client once.
     let mut before = Bytes::from(prost::Message::encode_length_delimited_to_vec(&answer));
     loop {
-        let mut piece = match reader.next().await {
+        let (mut piece, crcs) = match reader.next_summed().await {
             Ok(Some(piece)) => piece,
             Ok(None) => break,
             Err(error) => {
@@ -99,9 +99,9 @@ pub(super) async fn read_block(wire: &mut Wire, gateway: &Gateway, request: OpRe
                 return Ok(Next::Ends);
             }
         };
-        while !piece.is_empty() {
+        for crcs in crcs.chunks(PACKET / CHECKSUM.bytes_per_checksum as usize) {
             let data = piece.split_to(piece.len().min(PACKET));
-            let packet = packet::of(header(at, seqno, false), data.clone());
+            let packet = packet::of_summed(header(at, seqno, false), data.clone(), crcs);
             (at, seqno) = (at + data.len() as u64, seqno + 1);
             let unsent = std::mem::take(&mut before).chain(packet);
             match at == offset + len {

@@ -59,7 +59,7 @@ pub async fn stats(call: &Call, _: Void) -> Answer<GetFsStatsResponse> {
 }
 
 pub async fn datanode_report(call: &Call, _: Void) -> Answer<GetDatanodeReportResponse> {
-    Ok(GetDatanodeReportResponse { di: call.datanodes() })
+    Ok(GetDatanodeReportResponse { di: call.gateway.topology.all(call.ends) })
 }
 
 pub async fn encryption_zones(_: &Call, _: Void) -> Answer<EncryptionZonesResponse> {

@@ -30,7 +30,8 @@ pub async fn make_directories(call: &Call, request: MkdirsRequest) -> Answer<Boo
 /// The older call, which answers `false` where it cannot be.
 pub async fn rename(call: &Call, request: RenameRequest) -> Answer<Bool> {
     let (from, to) = (call.place_to("rename", &request.src).await?, call.place(&request.dst)?);
-    let moved = call.fs.move_to(&call.ctx, &from, &to).await.map_err(|error| Fault::at(error, &request.src))?;
+    let moved =
+        call.fs.move_to(&call.ctx, &from, &to, call.id).await.map_err(|error| Fault::at(error, &request.src))?;
     if let Some(place) = &moved {
         call.gateway.inodes.renamed(&from, place);
     }
@@ -45,7 +46,7 @@ pub async fn rename_strictly(call: &Call, request: RenameRequest) -> Answer<Void
         let text = format!("The source {src} and destination {dst} are the same");
         return Err(Fault::new(Exception::FileAlreadyExists, text));
     }
-    let renamed = call.fs.rename(&call.ctx, &from, &to, overwrite_dest.unwrap_or(false)).await;
+    let renamed = call.fs.rename(&call.ctx, &from, &to, overwrite_dest.unwrap_or(false), call.id).await;
     renamed.map(|()| call.gateway.inodes.renamed(&from, &to)).map(|()| Void {}).map_err(|error| match error.code {
         ErrorCode::KeyNotFound => Fault::new(Exception::FileNotFound, format!("rename source {src} is not found.")),
         ErrorCode::DirectoryNotFound => {

@@ -1,11 +1,12 @@
-//! Blocks as clients of HDFS see them: stretches of a file of the size that its writer asked for, each here.
+//! Blocks as clients of HDFS see them: stretches of a file of the size that its writer asked for, each at some gateways (`topology.rs`).
 
 use bytes::Bytes;
 use ozone_client::fs::path::Place;
 use ozone_client::fs::status::FileStatus;
+use ozone_client::proto::common::v1::LocatedBlock as Stored;
 
 use super::Call;
-use crate::hadoop::{DatanodeId, DatanodeInfo, ExtendedBlock, LocatedBlock, LocatedBlocks};
+use crate::hadoop::{DatanodeInfo, ExtendedBlock, LocatedBlock, LocatedBlocks};
 use crate::ticket::{LIFE_MS, Ticket};
 
 /// LIMIT: blocks of a file. One whose writer asked for so small ones that there would be more is said to have larger ones.
@@ -16,17 +17,27 @@ const ORDINAL_BITS: u32 = 20;
 const DISK: u32 = 1;
 
 impl Call {
-    /// Gateways as datanodes, this one first.
-    pub fn datanodes(&self) -> Vec<DatanodeInfo> {
-        self.gateway.data_addresses(self.ip).map(|(host, port)| datanode(host, port)).collect()
+    /// All blocks of a file. Where its replicas are is asked only where there are gateways to choose from.
+    pub async fn all_blocks(&self, place: &Place, file: &FileStatus) -> LocatedBlocks {
+        let stored = match self.gateway.topology.has_others() {
+            // A hint only: whoever reads the file learns why it cannot be found.
+            true => self.fs.locate(&self.ctx, place, 0, 0).await.map(|found| found.blocks).unwrap_or_default(),
+            false => Vec::new(),
+        };
+        self.blocks(place, file, &stored, 0, file.length)
     }
 
-    /// The blocks that hold bytes from `offset` on; `length` 0 = none of them.
-    pub fn blocks(&self, place: &Place, file: &FileStatus, offset: u64, length: u64) -> LocatedBlocks {
+    /// The blocks that hold bytes from `offset` on; `length` 0 = none of them. `stored`: where the bytes really are, as far as that is known.
+    pub fn blocks(
+        &self,
+        place: &Place,
+        file: &FileStatus,
+        stored: &[Stored],
+        offset: u64,
+        length: u64,
+    ) -> LocatedBlocks {
         let (size, end) = (block_size(file), offset.saturating_add(length).min(file.length));
-        let datanodes = self.datanodes();
-        let block =
-            |number: u64| self.block(place, file, number * size, size.min(file.length - number * size), &datanodes);
+        let block = |number: u64| self.block(place, file, number * size, size.min(file.length - number * size), stored);
         let (first, last) = (offset / size, end.div_ceil(size));
         let blocks = if offset < end { (first..last).map(block).collect() } else { Vec::new() };
         let of_last = file.length.checked_sub(1).map(|last| last / size);
@@ -40,18 +51,13 @@ impl Call {
         }
     }
 
-    fn block(
-        &self,
-        place: &Place,
-        file: &FileStatus,
-        start: u64,
-        length: u64,
-        datanodes: &[DatanodeInfo],
-    ) -> LocatedBlock {
+    fn block(&self, place: &Place, file: &FileStatus, start: u64, length: u64, stored: &[Stored]) -> LocatedBlock {
         let ticket = Ticket { content: file.content, length, ..self.ticket(place, start) };
         // The same while the bytes are: streams compare blocks when they look for them again.
         let id = block_id(file.content, start, block_size(file));
-        self.located(ticket, id, length, datanodes.to_vec())
+        let first = stored[..stored.partition_point(|block| block.offset <= start)].last();
+        let has_replica = |host: &str| first.is_some_and(|block| block.replicas.iter().any(|node| node.host == host));
+        self.located(ticket, id, length, self.gateway.topology.near(self.ends, has_replica))
     }
 
     /// What says which bytes a block is.
@@ -106,20 +112,6 @@ pub fn block_id(of: u64, start: u64, size: u64) -> u64 {
 /// The number of a block's file.
 pub fn file_of(block_id: u64) -> u64 {
     block_id >> ORDINAL_BITS
-}
-
-/// A gateway as a datanode. Its id is made of its address, so that all gateways call it the same.
-fn datanode(host: String, port: u16) -> DatanodeInfo {
-    let id = DatanodeId {
-        datanode_uuid: format!("{host}:{port}"),
-        ip_addr: host.clone(),
-        host_name: host,
-        xfer_port: port.into(),
-        info_port: 0,
-        ipc_port: 0,
-        info_secure_port: None,
-    };
-    DatanodeInfo { id, location: Some("/default-rack".into()), ..DatanodeInfo::default() }
 }
 
 #[cfg(test)]

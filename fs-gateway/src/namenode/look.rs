@@ -1,5 +1,6 @@
 //! What is there.
 
+use futures::{StreamExt, TryStreamExt};
 use ozone_client::fs::Summary;
 use ozone_client::fs::path::Place;
 use ozone_client::fs::status::FileStatus;
@@ -17,6 +18,8 @@ use crate::hadoop::{
 
 /// LIMIT: entries of a page.
 const PAGE: u32 = 1000;
+/// LIMIT: files of a page whose replicas are asked for at a time.
+const LOCATED_AT_ONCE: usize = 8;
 /// No quota.
 const NONE: u64 = u64::MAX;
 
@@ -46,7 +49,7 @@ pub async fn located_file_info(call: &Call, request: Src) -> Answer<FileStatusRe
     call.check_number(&request.src, &status)?;
     let mut fs = describe_named(&status);
     if !status.is_directory {
-        fs.locations = Some(call.blocks(&place, &status, 0, status.length));
+        fs.locations = Some(call.all_blocks(&place, &status).await);
     }
     Ok(FileStatusResponse { fs: Some(fs) })
 }
@@ -61,17 +64,18 @@ pub async fn listing(call: &Call, request: GetListingRequest) -> Answer<GetListi
             fault => return Err(fault),
         },
     };
-    let entry = |status: &FileStatus| {
-        let mut entry = describe(status);
+    let (place, count) = (&place, page.entries.len());
+    let entry = |status: FileStatus| async move {
+        let mut entry = describe(&status);
         if need_location && !status.is_directory {
             let at = if status.name.is_empty() { place.clone() } else { place.join(&status.name)? };
-            entry.locations = Some(call.blocks(&at, status, 0, status.length));
+            entry.locations = Some(call.all_blocks(&at, &status).await);
         }
         Ok::<_, Fault>(entry)
     };
-    let (mut partial_listing, mut blocks) = (Vec::with_capacity(page.entries.len()), 0);
-    for status in &page.entries {
-        let entry = entry(status)?;
+    let (mut partial_listing, mut blocks) = (Vec::with_capacity(count), 0);
+    let mut entries = futures::stream::iter(page.entries).map(entry).buffered(LOCATED_AT_ONCE);
+    while let Some(entry) = entries.try_next().await? {
         blocks += entry.locations.as_ref().map_or(0, |locations| locations.blocks.len() as u64);
         partial_listing.push(entry);
         if blocks >= BLOCKS_MAX {
@@ -79,7 +83,7 @@ pub async fn listing(call: &Call, request: GetListingRequest) -> Answer<GetListi
         }
     }
     // How many there are is known to nobody; that there are more is what counts.
-    let remaining_entries = (page.more || partial_listing.len() < page.entries.len()).into();
+    let remaining_entries = (page.more || partial_listing.len() < count).into();
     Ok(GetListingResponse { dir_list: Some(DirectoryListing { partial_listing, remaining_entries }) })
 }
 
@@ -91,11 +95,12 @@ pub async fn block_locations(call: &Call, request: GetBlockLocationsRequest) -> 
     let info = found.info.clone().unwrap_or_default();
     let status = FileStatus::from(info.clone());
     call.check_number(&src, &status)?;
+    let locations = Some(call.blocks(&place, &status, &found.blocks, offset, length));
     if let Place::In(bucket, path) = &place {
         let name = (call.user.to_string(), bucket.volume.clone(), bucket.bucket.clone(), path.clone(), info.content);
         call.gateway.remember(name, found.into());
     }
-    Ok(GetBlockLocationsResponse { locations: Some(call.blocks(&place, &status, offset, length)) })
+    Ok(GetBlockLocationsResponse { locations })
 }
 
 async fn summary(call: &Call, path: &str) -> Answer<Summary> {

@@ -9,7 +9,6 @@ pub(crate) mod look;
 pub(crate) mod snapshot;
 mod write;
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -27,6 +26,7 @@ use crate::gateway::Gateway;
 use crate::hadoop::{self, FsPermission};
 use crate::inodes;
 use crate::rpc::part;
+use crate::topology::Ends;
 
 /// One call, and whose it is.
 pub(crate) struct Call {
@@ -36,8 +36,11 @@ pub(crate) struct Call {
     pub ctx: CallContext,
     pub user: Arc<str>,
     pub proof: Proof,
-    /// Our address as the client reached it.
-    pub ip: IpAddr,
+    pub ends: Ends,
+    /// The same at whichever gateway the client repeats it; 0 where it changes nothing, or has no name.
+    pub id: u64,
+    /// The client says that it asked before, maybe at a gateway that died.
+    pub is_repeated: bool,
 }
 
 impl Call {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ozone_client::fs::Creation;
 use ozone_client::fs::path::{Place, Root};
 use ozone_client::fs::status::FileStatus;
-use ozone_client::proto::om::v1::{OpenFile, OpenMode, RecoverLease, RenewLease, SyncFile};
+use ozone_client::proto::om::v1::{FileOpened, OpenFile, OpenMode, RecoverLease, RenewLease, SyncFile};
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
 
@@ -47,10 +47,26 @@ pub async fn create(call: &Call, request: CreateRequest) -> Answer<FileStatusRes
         block_size,
         only_last: !create_parent,
     };
-    let opened = call.fs.open_new(&call.ctx, &place, creation, client_name).await;
+    let opened = match call.fs.open_new(&call.ctx, &place, creation, client_name.clone()).await {
+        Err(error) if error.code == ErrorCode::KeyAlreadyExists => {
+            let is_empty = |opened: &FileOpened| opened.info.as_ref().is_some_and(|info| info.length == 0);
+            opened_before(call, &place, &client_name).await.filter(is_empty).ok_or(error)
+        }
+        opened => opened,
+    };
     let status = FileStatus::from(opened.map_err(|error| Fault::at(error, &src))?.info.unwrap_or_default());
     call.gateway.open.put(status.lease, gateway::OpenFile { length: 0, block_size, kept: status.kept });
     Ok(FileStatusResponse { fs: Some(opened_status(&status)) })
+}
+
+/// The file that an earlier attempt of this call opened, at a gateway that died before it answered. Where that cannot be shown, the call's refusal stands.
+async fn opened_before(call: &Call, place: &Place, client: &str) -> Option<FileOpened> {
+    if !call.is_repeated {
+        return None;
+    }
+    let found = call.fs.locate(&call.ctx, place, 0, 1).await.ok()?;
+    held_by(call, place, found.info.as_ref()?.lease, client).await.ok()?;
+    Some(FileOpened { info: found.info, inline: found.inline })
 }
 
 /// For a file to be closed that could not be written to.
@@ -63,15 +79,22 @@ fn opened_status(status: &FileStatus) -> crate::hadoop::FileStatus {
 
 /// Always goes on in a block of its own.
 pub async fn append(call: &Call, request: AppendRequest) -> Answer<AppendResponse> {
-    let AppendRequest { src, client_name: holder } = request;
-    let Place::In(bucket, path) = call.place_to("append to", &src).await? else { return Err(Fault::not_a_file(&src)) };
+    let AppendRequest { src, client_name } = request;
+    let place = call.place_to("append to", &src).await?;
+    let Place::In(bucket, path) = place.clone() else { return Err(Fault::not_a_file(&src)) };
     if path.is_empty() {
         return Err(Fault::not_a_file(&src));
     }
-    let fs = &call.fs;
+    let (fs, holder) = (&call.fs, client_name.clone());
     let request =
         OpenFile { bucket: Some(bucket.clone()), path, holder, mode: OpenMode::Append.into(), ..OpenFile::default() };
-    let opened = fs.client().open_file(&call.ctx, request).await.map_err(|error| Fault::at(error, &src))?;
+    let opened = match fs.client().open_file(&call.ctx, request).await {
+        Err(error) if error.code == ErrorCode::LeaseHeld => {
+            opened_before(call, &place, &client_name).await.ok_or(error)
+        }
+        opened => opened,
+    };
+    let opened = opened.map_err(|error| Fault::at(error, &src))?;
     let status = FileStatus::from(opened.info.unwrap_or_default());
     if !opened.inline.is_empty() {
         // They move to a block: what comes behind them can only be in others.
@@ -109,11 +132,16 @@ pub async fn add_block(call: &Call, request: AddBlockRequest) -> Answer<LocatedB
         None => (&held_by(call, &place, lease, &client_name).await.map_err(|error| Fault::at(error, &src))?).into(),
     };
     let start = previous.map_or(known.length, end_of);
-    let mut datanodes = call.datanodes();
+    let mut datanodes = call.gateway.topology.all(call.ends);
     datanodes.retain(|datanode| {
         !exclude_nodes.iter().any(|excluded| excluded.id.datanode_uuid == datanode.id.datanode_uuid)
     });
-    // The first writes to as many real datanodes as the bucket wants; the second stands by.
+    // The first writes to as many real datanodes as the bucket wants; the second stands by, another one for each file.
+    if let [_, others @ ..] = &mut datanodes[..]
+        && let Some(turn) = (lease as usize).checked_rem(others.len())
+    {
+        others.swap(0, turn);
+    }
     datanodes.truncate(2);
     if datanodes.is_empty() {
         let text = format!(

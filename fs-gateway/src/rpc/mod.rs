@@ -9,7 +9,6 @@ mod frame;
 mod sasl;
 
 use std::io;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use bytes::Bytes;
 use ozone_client::fs::FileSystem;
 use ozone_client::fs::path::Root;
 use prost::Message;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, BufWriter};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{Semaphore, mpsc};
@@ -33,6 +32,7 @@ use crate::gateway::Gateway;
 use crate::hadoop::rpc_response_header::Status;
 use crate::hadoop::{IpcConnectionContext, RequestHeader, RpcRequestHeader, RpcResponseHeader};
 use crate::namenode::{self, Call};
+use crate::topology::Ends;
 
 /// The version of Hadoop's RPC that is spoken.
 const VERSION: u8 = 9;
@@ -69,7 +69,7 @@ struct Session {
     user: Arc<str>,
     proof: Proof,
     protocol: String,
-    ip: IpAddr,
+    ends: Ends,
     fs: FileSystem,
 }
 
@@ -96,13 +96,13 @@ async fn converse(
     shutdown: CancellationToken,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let (ip, peer) = (stream.local_addr()?.ip(), stream.peer_addr()?.ip());
+    let ends = Ends::of(&stream)?;
     let (read, write) = stream.into_split();
     let (answers, waiting) = mpsc::channel(CALLS_MAX);
     let stall = gateway.config.stall_timeout.duration();
     let writing = send(write, waiting, stall);
     let reading = async {
-        let calls = receive(BufReader::new(read), ip, peer, gateway, fs, answers);
+        let calls = receive(BufReader::new(read), ends, gateway, fs, answers);
         shutdown.run_until_cancelled(calls).await;
         Ok(())
     };
@@ -110,9 +110,15 @@ async fn converse(
     tokio::try_join!(writing, reading).map(drop)
 }
 
-async fn send(mut stream: OwnedWriteHalf, mut answers: mpsc::Receiver<Bytes>, stall: Duration) -> io::Result<()> {
+async fn send(stream: OwnedWriteHalf, mut answers: mpsc::Receiver<Bytes>, stall: Duration) -> io::Result<()> {
+    // Those that are ready together, as the answers of one commit are, go out together.
+    let mut stream = BufWriter::new(stream);
     while let Some(answer) = answers.recv().await {
-        match timeout(stall, stream.write_all(&answer)).await {
+        let writing = async {
+            stream.write_all(&answer).await?;
+            if answers.is_empty() { stream.flush().await } else { Ok(()) }
+        };
+        match timeout(stall, writing).await {
             Ok(written) => written?,
             Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the client takes no answers")),
         }
@@ -122,8 +128,7 @@ async fn send(mut stream: OwnedWriteHalf, mut answers: mpsc::Receiver<Bytes>, st
 
 async fn receive(
     mut stream: BufReader<OwnedReadHalf>,
-    ip: IpAddr,
-    peer: IpAddr,
+    ends: Ends,
     gateway: Arc<Gateway>,
     fs: FileSystem,
     answers: Answers,
@@ -171,7 +176,7 @@ async fn receive(
     }
     let places = Arc::new(Semaphore::new(CALLS_MAX));
     let mut session: Option<Arc<Session>> = None;
-    let mut login = Login::new(gateway.clone(), peer);
+    let mut login = Login::new(gateway.clone(), ends.client);
     loop {
         // LIMIT: a client that is not known yet may neither idle nor take any of the gateway's memory.
         let patience = if session.is_some() { IDLE } else { stall };
@@ -215,7 +220,7 @@ async fn receive(
                         }
                     };
                     let (protocol, fs) = (protocol.unwrap_or_default(), fs.clone());
-                    session = Some(Arc::new(Session { user, proof, protocol, ip, fs }));
+                    session = Some(Arc::new(Session { user, proof, protocol, ends, fs }));
                 }
                 Err(error) => return fatal(NO_CALL, INVALID_HEADER, "java.io.IOException", error.to_string()).await,
             },
@@ -255,6 +260,13 @@ fn success(header: &RpcRequestHeader) -> RpcResponseHeader {
     }
 }
 
+/// Client and number of a call in 64 bits; 0 where the client has no id.
+fn call_id(header: &RpcRequestHeader) -> u64 {
+    let name = [&header.client_id[..], &header.call_id.to_be_bytes()].concat();
+    let digest = ring::digest::digest(&ring::digest::SHA256, &name);
+    digest.as_ref().first_chunk().filter(|_| !header.client_id.is_empty()).map_or(0, |first| u64::from_be_bytes(*first))
+}
+
 /// Makes a call, and its answer as it goes over the wire.
 async fn answer(gateway: Arc<Gateway>, session: Arc<Session>, header: RpcRequestHeader, mut frame: Bytes) -> Bytes {
     let failed = |detail: Option<u32>, class: &str, message: String| {
@@ -280,9 +292,10 @@ async fn answer(gateway: Arc<Gateway>, session: Arc<Session>, header: RpcRequest
         return failed(Some(NO_SUCH_METHOD), "org.apache.hadoop.ipc.RpcNoSuchMethodException", text);
     };
     let run = async {
-        let Session { user, ip, fs, .. } = &*session;
+        let Session { user, ends, fs, .. } = &*session;
         let (ctx, user, fs) = (gateway.context(user), user.clone(), fs.clone());
-        let call = Call { ctx, user, proof: session.proof, ip: *ip, fs, gateway: gateway.clone() };
+        let (id, is_repeated) = (if method.changes { call_id(&header) } else { 0 }, header.retry_count() > 0);
+        let call = Call { ctx, user, proof: session.proof, ends: *ends, id, is_repeated, fs, gateway: gateway.clone() };
         let started = Instant::now();
         let outcome = async {
             gateway.make_root(&call.ctx).await?;

@@ -11,7 +11,6 @@ mod parameters;
 
 use std::convert::Infallible;
 use std::io;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,6 +35,7 @@ use self::parameters::Parameters;
 use crate::error::{Answer, Exception, Fault};
 use crate::gateway::Gateway;
 use crate::namenode::Call;
+use crate::topology::Ends;
 
 /// Where paths begin.
 const PREFIX: &str = "/webhdfs/v1";
@@ -71,12 +71,12 @@ pub(crate) enum Reply {
 /// Serves one connection until the client or the gateway ends it.
 pub(crate) async fn serve(stream: TcpStream, gateway: Arc<Gateway>, shutdown: CancellationToken) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let (ip, peer) = (stream.local_addr()?.ip(), stream.peer_addr()?.ip());
+    let ends = Ends::of(&stream)?;
     let (read, write) = stream.into_split();
     let stream = tokio::io::join(read, StallLimit::new(write, gateway.config.stall_timeout.duration()));
     let service = service_fn(move |request| {
         let gateway = gateway.clone();
-        async move { Ok::<_, Infallible>(answer(gateway, ip, peer, request).await) }
+        async move { Ok::<_, Infallible>(answer(gateway, ends, request).await) }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -94,9 +94,9 @@ pub(crate) async fn serve(stream: TcpStream, gateway: Arc<Gateway>, shutdown: Ca
     }
 }
 
-async fn answer(gateway: Arc<Gateway>, ip: IpAddr, peer: IpAddr, request: Request<Incoming>) -> Response<Body> {
+async fn answer(gateway: Arc<Gateway>, ends: Ends, request: Request<Incoming>) -> Response<Body> {
     let method = request.method().clone();
-    let answered = perform(gateway, ip, peer, request).await;
+    let answered = perform(gateway, ends, request).await;
     let (status, content_type, location, body) = match answered {
         Ok(Reply::Json(value)) => (StatusCode::OK, "application/json", None, whole(value.to_string())),
         Ok(Reply::Text(text)) => (StatusCode::OK, "application/json", None, whole(text)),
@@ -141,7 +141,7 @@ fn describe(fault: &Fault) -> Value {
     json!({ "RemoteException": { "exception": name, "javaClassName": class, "message": fault.message } })
 }
 
-async fn perform(gateway: Arc<Gateway>, ip: IpAddr, peer: IpAddr, request: Request<Incoming>) -> Answer<Reply> {
+async fn perform(gateway: Arc<Gateway>, ends: Ends, request: Request<Incoming>) -> Answer<Reply> {
     let (head, body) = request.into_parts();
     let path = head.uri.path().strip_prefix(PREFIX).filter(|path| path.is_empty() || path.starts_with('/'));
     let path = path
@@ -156,9 +156,9 @@ async fn perform(gateway: Arc<Gateway>, ip: IpAddr, peer: IpAddr, request: Reque
         };
         Fault::new(Exception::IllegalArgument, format!("Invalid value for webhdfs parameter \"op\": {text}"))
     })?;
-    let (user, proof) = delegation::authenticate(&gateway, peer, &parameters).await?;
+    let (user, proof) = delegation::authenticate(&gateway, ends.client, &parameters).await?;
     let (ctx, fs) = (gateway.context(&user), gateway.fs.clone());
-    let call = Call { ctx, user, proof, ip, fs, gateway };
+    let call = Call { ctx, user, proof, ends, id: 0, is_repeated: false, fs, gateway };
     call.gateway.make_root(&call.ctx).await?;
     let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let url = format!("http://{host}{}", head.uri);

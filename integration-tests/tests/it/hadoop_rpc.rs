@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use ozone_integration_tests::Cluster;
+use ozone_integration_tests::{Cluster, run};
 
 const HELLO: &[u8] = b"hrpc\x09\0\0";
 const PROTOCOL: &[u8] = b"org.apache.hadoop.hdfs.protocol.ClientProtocol";
@@ -20,10 +20,10 @@ fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
     [vec![(number << 3) | 2], delimited(bytes)].concat()
 }
 
-/// A message: the header of call `id`, and further parts.
+/// A message: the header of call `id`, which says that it is a second attempt, and further parts.
 fn frame(id: i8, parts: &[Vec<u8>]) -> Vec<u8> {
     let zigzag = ((id << 1) ^ (id >> 7)) as u8;
-    let mut body = delimited(&[vec![0x08, 2, 0x18, zigzag], field(4, &[7; 16])].concat());
+    let mut body = delimited(&[vec![0x08, 2, 0x18, zigzag, 0x28, 2], field(4, &[7; 16])].concat());
     body.extend(parts.iter().flat_map(|part| delimited(part)));
     [(body.len() as u32).to_be_bytes().to_vec(), body].concat()
 }
@@ -38,8 +38,12 @@ fn after_context(bytes: &[u8]) -> Vec<u8> {
 }
 
 fn call(method: &str, request: Vec<u8>) -> Vec<u8> {
+    numbered(0, method, request)
+}
+
+fn numbered(id: i8, method: &str, request: Vec<u8>) -> Vec<u8> {
     let header = [field(1, method.as_bytes()), field(2, PROTOCOL), vec![0x18, 1]].concat();
-    after_context(&frame(0, &[header, request]))
+    after_context(&frame(id, &[header, request]))
 }
 
 /// The first answer on a new connection.
@@ -75,4 +79,32 @@ fn bad_input_is_answered_with_an_exception() {
     }
     let answer = ask(address, &call("getFileInfo", field(1, b"/")));
     assert!(!answer.contains("Exception"), "{answer:?}");
+}
+
+#[test]
+fn a_call_that_is_repeated_at_a_gateway_that_never_saw_it_succeeds_again() {
+    let mut cluster = Cluster::single();
+    let address = cluster.variable("OZONE_HDFS_URI").replace("hdfs://", "");
+    run(&mut cluster.ozone(&["fs", "-mkdir", "-p", "/s3v/hdfs/a", "/s3v/hdfs/b", "/s3v/hdfs/into"]));
+    run(&mut cluster.ozone(&["fs", "-touchz", "/s3v/hdfs/old"]));
+    let renames = |id, from: &[u8], to: &[u8]| {
+        ask(&address, &numbered(id, "rename", [field(1, from), field(2, to)].concat())).ends_with("\x02\x08\x01")
+    };
+    let opens =
+        |id, method, request: &[Vec<u8>]| !ask(&address, &numbered(id, method, request.concat())).contains("Exception");
+    // Not in place of another, in blocks of 512 bytes.
+    let rest = vec![0x20, 1, 0x28, 1, 0x30, 3, 0x38, 0x80, 4];
+    let outcomes = |first: i8, client: &[u8]| {
+        [
+            renames(first, b"/a", b"/c"),
+            renames(first + 1, b"/b", b"/into"),
+            opens(first + 2, "create", &[field(1, b"/new"), field(2, &[8, 0]), field(3, client), rest.clone()]),
+            opens(first + 3, "append", &[field(1, b"/old"), field(2, client)]),
+        ]
+    };
+    assert_eq!(outcomes(1, b"one"), [true; 4]);
+    cluster.kill_all();
+    cluster.start_again();
+    assert_eq!(outcomes(1, b"one"), [true; 4]);
+    assert_eq!(outcomes(11, b"a rival"), [false; 4]);
 }

@@ -15,6 +15,7 @@ mod freon;
 mod full_disk;
 mod hadoop;
 mod hadoop_rpc;
+mod hadoop_writers;
 mod heal;
 mod judged_faults;
 mod kill_all;

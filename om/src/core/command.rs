@@ -536,13 +536,15 @@ pub struct Rename {
     pub if_from: Conditions,
     /// And of what is at `to`.
     pub if_to: Conditions,
+    /// Names it across sessions; 0 = nothing does.
+    pub call: u64,
 }
 
 impl Rename {
     /// One that depends on nothing but what is there.
     pub fn plain(address: Address, from: KeyName, to: KeyName, replace: bool) -> Self {
         let (if_from, if_to) = Default::default();
-        Self { address, from, to, replace, key_only: false, if_from, if_to }
+        Self { address, from, to, replace, key_only: false, if_from, if_to, call: 0 }
     }
 }
 

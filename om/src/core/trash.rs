@@ -70,7 +70,7 @@ pub(super) fn take(tx: &mut Tx<'_>, bucket: &BucketRow, path: &KeyName, source: 
     if there.is_some() {
         return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{target}` is in the trash already")).into());
     }
-    tx.move_entry(BucketId(bucket.id), source, place)?;
+    tx.move_entry(BucketId(bucket.id), source, place, 0)?;
     Ok(target)
 }
 

@@ -131,11 +131,15 @@ pub(super) fn update_directory(tx: &mut Tx<'_>, update: &UpdateDirectory) -> Res
 
 /// Gives an entry another path in its bucket: a directory with all that is in it, by one row.
 pub(super) fn rename(tx: &mut Tx<'_>, rename: &Rename) -> Result<Op, Stop> {
-    let Rename { address, from, to, replace, key_only, if_from, if_to } = rename;
+    let Rename { address, from, to, replace, key_only, if_from, if_to, call } = rename;
     let bucket = tx.bucket(address)?;
     let id = BucketId(bucket.id);
     version::require_none(&bucket, "a rename", "copy the key, and delete the old one")?;
     check_name(&bucket, to.as_bytes())?;
+    let there = find_either(tx.view, &bucket, to.as_bytes(), None)?;
+    if *call != 0 && there.as_ref().is_some_and(|entry| entry.row.renamed_by == *call) {
+        return Ok(empty());
+    }
     let Some(source) = find_either(tx.view, &bucket, from.as_bytes(), None)? else { return Err(no_key(from).into()) };
     let is_directory = source.row.directory != 0;
     if is_directory && *key_only {
@@ -155,7 +159,6 @@ pub(super) fn rename(tx: &mut Tx<'_>, rename: &Rename) -> Result<Op, Stop> {
         None => to.as_bytes().to_vec(),
         Some(part) => child(innermost(&above), part, is_directory),
     };
-    let there = find_either(tx.view, &bucket, to.as_bytes(), None)?;
     if_to.check(to, there.as_ref().map(|entry| &entry.row))?;
     if target == source.place.name {
         return Ok(empty());
@@ -169,19 +172,20 @@ pub(super) fn rename(tx: &mut Tx<'_>, rename: &Rename) -> Result<Op, Stop> {
     if trash::has(to.as_bytes()) {
         tx.require_no_snapshots(id, &source.row)?;
     }
-    tx.move_entry(id, &source, Place { name: target, above })?;
+    tx.move_entry(id, &source, Place { name: target, above }, *call)?;
     Ok(empty())
 }
 
 impl Tx<'_> {
     /// Moves an entry, with all that is in it, to where nothing is.
-    pub fn move_entry(&mut self, id: BucketId, source: &Entry, to: Place) -> Result<(), Stop> {
+    pub fn move_entry(&mut self, id: BucketId, source: &Entry, to: Place, renamed_by: u64) -> Result<(), Stop> {
         let is_directory = source.row.directory != 0;
         let mut moved = UsageRow::of(&source.row);
         if is_directory {
             moved.add(self.usage(id, DirectoryId(source.row.directory))?);
         }
-        let row = KeyRow { since: self.stamp.sequence, ..self.supersede(id, &source.place.name, &source.row)? };
+        let row =
+            KeyRow { since: self.stamp.sequence, renamed_by, ..self.supersede(id, &source.place.name, &source.row)? };
         self.batch.delete(key::TABLE, key::key(id, &source.place.name));
         self.count(id, &source.place.above, |usage| usage.subtract(&moved))?;
         self.put_row(id, &to.name, &row)?;

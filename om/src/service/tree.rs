@@ -46,6 +46,7 @@ impl<L: Log> Om<L> {
             key_only: request.key_only,
             if_from: convert::conditions(request.if_from)?,
             if_to: convert::conditions(request.if_to)?,
+            call: request.call,
         };
         self.change(context, Command::Rename(rename)).await
     }

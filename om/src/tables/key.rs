@@ -17,7 +17,7 @@ use super::acl::AclRow;
 /// The table.
 pub const TABLE: Table = Table("key");
 
-/// Tags 1–23 in use.
+/// Tags 1–24 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyRow {
     /// Number of the command that made it.
@@ -89,6 +89,9 @@ pub struct KeyRow {
     /// How many of its first slices snapshots may show, and 1 more; 0 = it was not noted.
     #[prost(uint32, tag = "23")]
     pub shown: u32,
+    /// The call that gave it this name, where that may be repeated in another session; else 0.
+    #[prost(fixed64, tag = "24")]
+    pub renamed_by: u64,
 }
 
 /// Mode, group, time of access, extended attributes and size of blocks. Tags 1–5 in use.

@@ -43,6 +43,7 @@ impl<B: Backend> Gateway<B> {
             key_only: true,
             if_from,
             if_to: put_conditions(headers)?,
+            call: 0,
         };
         let renamed = self.client.rename_key(&request.context_by(by, self.timeout()), rename).await;
         renamed.map_err(S3Error::of_change)?;
