@@ -59,8 +59,8 @@ pub(crate) fn kept_as(bucket: BucketInfo, kept: Option<Replication>) -> BucketIn
 
 /// A file's bytes as a user found them, who may read them: user, bucket, path and content name them.
 type Named = (String, String, String, Bytes, u64);
-/// A call: the client's id, and its number.
-type CallName = (Bytes, i32);
+/// A call: its user, the client's id, and its number.
+pub(crate) type CallName = (Arc<str>, Bytes, i32);
 
 /// The gateway's state, but for its listeners.
 pub(crate) struct Gateway {

@@ -28,7 +28,7 @@ pub(crate) use self::frame::part;
 use self::sasl::Login;
 use crate::auth::Proof;
 use crate::error::Fault;
-use crate::gateway::Gateway;
+use crate::gateway::{CallName, Gateway};
 use crate::hadoop::rpc_response_header::Status;
 use crate::hadoop::{IpcConnectionContext, RequestHeader, RpcRequestHeader, RpcResponseHeader};
 use crate::namenode::{self, Call};
@@ -267,6 +267,12 @@ fn call_id(header: &RpcRequestHeader) -> u64 {
     digest.as_ref().first_chunk().filter(|_| !header.client_id.is_empty()).map_or(0, |first| u64::from_be_bytes(*first))
 }
 
+/// What a call's answer is kept under; nothing where the client has no id. Clients choose their ids, so only the user keeps one from another's answers.
+fn call_name(user: &Arc<str>, header: &RpcRequestHeader) -> Option<CallName> {
+    // Not a part of the request, which would be kept with it.
+    (!header.client_id.is_empty()).then(|| (user.clone(), Bytes::copy_from_slice(&header.client_id), header.call_id))
+}
+
 /// Makes a call, and its answer as it goes over the wire.
 async fn answer(gateway: Arc<Gateway>, session: Arc<Session>, header: RpcRequestHeader, mut frame: Bytes) -> Bytes {
     let failed = |detail: Option<u32>, class: &str, message: String| {
@@ -308,15 +314,27 @@ async fn answer(gateway: Arc<Gateway>, session: Arc<Session>, header: RpcRequest
             Err(Fault { exception, message }) => Err(failed(Some(1), exception.class(), message)),
         }
     };
-    if !method.changes {
+    let Some(name) = method.changes.then(|| call_name(&session.user, &header)).flatten() else {
         return run.await.unwrap_or_else(|failure| failure);
-    }
-    // Not a part of the request, which would be kept with it.
-    let name = (Bytes::copy_from_slice(&header.client_id), header.call_id);
+    };
     let cell = gateway.answers.get_or_put(&name, Arc::default);
     // A failure is none to keep: what is repeated then may succeed.
     match cell.get_or_try_init(|| run).await {
         Ok(reply) => reply.clone(),
         Err(failure) => failure,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answers_are_shared_neither_by_users_nor_by_clients_without_an_id() {
+        let name = |user: &str, id: &'static str| {
+            call_name(&Arc::from(user), &RpcRequestHeader { client_id: id.into(), ..Default::default() })
+        };
+        assert_ne!(name("alice", "id"), name("bob", "id"));
+        assert_eq!(name("alice", ""), None);
     }
 }
