@@ -24,7 +24,7 @@ use super::condition::no_key;
 use super::place::Directory;
 use super::snapshottable::Snapshottable;
 use super::tx::{Tx, find_bucket, find_own_bucket, no_volume};
-use super::{Stop, link, snapshot, tenant, tree, version};
+use super::{Stop, link, snapshot, tenant, trash, tree, version};
 use crate::tables::acl::{self, AclRow, PrefixRow};
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::encode;
@@ -173,8 +173,7 @@ pub(crate) fn require(view: &dyn Read, by: &Caller, need: &Need) -> Result<(), S
         }
         Object::Key(_, key, version) => {
             on_bucket(to_parents)?;
-            let governing = governing(view, &bucket, key, *version)?;
-            if governing.is_some_and(|row| !is_given(by, &row.owner, &row.acl, to_parents)) {
+            if !prefixes_give(view, by, &bucket, key, *version, to_parents)? {
                 return Err(denied(by, to_parents, &need.object));
             }
             if writes {
@@ -232,15 +231,17 @@ fn find(
     }
 }
 
-/// The row of the longest prefix that has one, of a key as it is called without `.snapshot/NAME/`. A directory is below the prefix of its own name.
-fn governing(
+/// Whether the longest prefix that has a list gives a right, of a key as it is called without `.snapshot/NAME/`. A directory is below the prefix of its own name.
+fn prefixes_give(
     view: &dyn Read,
+    by: &Caller,
     bucket: &BucketRow,
     key: &KeyName,
     version: Option<VersionId>,
-) -> Result<Option<PrefixRow>, Stop> {
+    right: Right,
+) -> Result<bool, Stop> {
     if bucket.prefixes == 0 {
-        return Ok(None);
+        return Ok(true);
     }
     let is_past = match snapshot::resolve(view, bucket, key.as_bytes()) {
         Ok(at) => at.moment.is_some(),
@@ -254,7 +255,19 @@ fn governing(
     if !path.ends_with(b"/") && find(view, bucket, key, version)?.is_some_and(|row| row.directory != 0) {
         path.push(b'/');
     }
-    longest(view, bucket, &path)
+    let gives = |path: &[u8]| -> Result<bool, Stop> {
+        Ok(longest(view, bucket, path)?.is_none_or(|row| is_given(by, &row.owner, &row.acl, right)))
+    };
+    if bucket.layout() == Layout::FileSystemOptimized
+        && let Some((home, old)) = trash::split(&path)
+    {
+        // A name that was taken in the trash got a number, which hides its prefix: so others are kept out altogether.
+        let is_own = home == trash::home_of(&by.user).as_bytes();
+        if !is_own || (right == Right::Read && !gives(old)?) {
+            return Ok(false);
+        }
+    }
+    gives(&path)
 }
 
 fn longest(view: &dyn Read, bucket: &BucketRow, key: &[u8]) -> Result<Option<PrefixRow>, Stop> {

@@ -1,6 +1,7 @@
 //! What single directories can have of their own.
 
 use ozone_common::acl::Right;
+use ozone_common::env::{Rng, SeededRng};
 use ozone_common::id::DirectoryId;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1 as om;
@@ -252,5 +253,84 @@ fn a_snapshot_is_no_way_round_the_lists_of_rights() {
         let object = Object::Key(at(), name(format!("d/.snapshot{rest}").as_bytes()), None);
         let outcome = acl::require(&world.store, &user("bob"), &Need { object, right: Right::Read });
         assert_eq!(outcome.is_ok(), rest == "/s1/open", "{rest}");
+    }
+}
+
+#[test]
+fn the_trash_is_no_way_round_the_list_of_a_prefix() {
+    let world = &mut world(&["secret/a", "secret/b", "d/secret/c"]);
+    for (object, entry) in [
+        (Object::Volume(at().volume), "world::r"),
+        (Object::Bucket(at()), "world::r"),
+        (Object::Key(at(), name(b"secret/a"), None), "world::r"),
+        (Object::Key(at(), name(b"secret/b"), None), "world::r"),
+        (Object::Key(at(), name(b"d/secret/c"), None), "world::r"),
+        (Object::Prefix(at(), name(b"secret/")), "user:carol:r"),
+        (Object::Prefix(at(), name(b"d/secret/")), "user:dave:r"),
+    ] {
+        done(world, Command::ChangeAcl { object, change: AclChange::Add(vec![entry.parse().unwrap()]) });
+    }
+    // The second finds its name taken.
+    for path in ["secret/a", "secret", "d"] {
+        done(world, by("carol", remove(path, true)));
+    }
+    let mut files = names(list::keys(&world.store, &at(), &om::ListKeys::default()).unwrap());
+    files.retain(|path| !path.ends_with('/'));
+    assert_eq!(files.len(), 3);
+    for path in files {
+        let need = Need { object: Object::Key(at(), name(path.as_bytes()), None), right: Right::Read };
+        let may = ["alice", "bob", "carol"].map(|who| acl::require(&world.store, &user(who), &need).is_ok());
+        assert_eq!(may, [true, false, !path.ends_with("/c")], "{path}");
+    }
+}
+
+/// The files below a prefix, named from there on, with what they hold.
+fn contents(world: &World, prefix: &str) -> Vec<(String, String)> {
+    let request = om::ListKeys { prefix: prefix.to_owned().into(), ..Default::default() };
+    let paths = names(list::keys(&world.store, &at(), &request).unwrap());
+    let files = paths.iter().filter(|path| !path.ends_with('/'));
+    files.map(|path| (path[prefix.len()..].to_owned(), cat(world, path).unwrap())).collect()
+}
+
+#[test]
+fn snapshots_stay_as_they_were_taken_through_random_changes() {
+    const DIRECTORIES: [&str; 6] = ["a", "b", "c", "a/a", "a/b", "b/a"];
+    for seed in 0..20 {
+        let (world, rng) = (&mut world(&["a/a/f0", "b/f0"]), SeededRng::new(seed));
+        let pick = || DIRECTORIES[rng.below(6) as usize];
+        // By `DIR/NAME`.
+        let mut taken: Vec<(String, Vec<(String, String)>)> = Vec::new();
+        for step in 0..150 {
+            let (here, there) = (pick(), pick());
+            let (file, new) = (format!("{here}/f{}", rng.below(2)), format!("{here}/s{step}"));
+            let command = match rng.below(14) {
+                0 | 1 => take(&new),
+                2 if !taken.is_empty() => give_up(&taken.remove(rng.below(taken.len() as u64) as usize).0),
+                3 => rename(here, there),
+                4 | 5 => allow(here, rng.below(4) != 0),
+                6 => quota(here, Some(rng.below(8)), Some(rng.below(20))),
+                7 => remove(here, rng.below(2) == 0),
+                8 => delete(at(), file.as_bytes()),
+                9 => Command::ReclaimDirectory { limit: 2 },
+                10 => Command::ReclaimSnapshot { limit: 5 },
+                _ => write(&file, &format!("{step}")),
+            };
+            let takes = matches!(command, Command::CreateSnapshot { .. });
+            let moves = matches!(command, Command::Rename(_));
+            let is_done = world.run(command).is_ok();
+            world.apply(0);
+            assert_eq!(invariants::check(&world.store).unwrap(), Vec::<String>::new(), "seed {seed}, step {step}");
+            let below = format!("{here}/");
+            if is_done && takes {
+                taken.push((new, contents(world, &below)));
+            }
+            for (whole, files) in &mut taken {
+                if is_done && moves && whole.starts_with(&below) {
+                    *whole = whole.replacen(here, there, 1);
+                }
+                let (path, last) = whole.rsplit_once('/').unwrap();
+                assert_eq!(contents(world, &format!("{path}/.snapshot/{last}/")), *files, "seed {seed}, step {step}");
+            }
+        }
     }
 }

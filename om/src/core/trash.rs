@@ -29,13 +29,25 @@ pub(super) fn has(path: &[u8]) -> bool {
     path.split(|byte| *byte == b'/').next() == Some(TRASH.as_bytes())
 }
 
-/// Moves a file or directory to the caller's trash. Answers its path there.
-pub(super) fn take(tx: &mut Tx<'_>, bucket: &BucketRow, path: &KeyName, source: &Entry) -> Result<KeyName, Stop> {
-    let user = match &*tx.by.user {
+/// The name of a user's directory in the trash.
+pub(super) fn home_of(user: &str) -> String {
+    match user {
         "" => "anonymous".to_owned(),
         "." | ".." => "_".to_owned(),
         user => user.replace('/', "_"),
-    };
+    }
+}
+
+/// Splits `.Trash/USER/CHECKPOINT/PATH` into `USER` and `PATH`, which may be empty.
+pub(super) fn split(path: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut parts = path.splitn(4, |byte| *byte == b'/');
+    let (home, old) = (parts.nth(1)?, parts.nth(1)?);
+    has(path).then_some((home, old))
+}
+
+/// Moves a file or directory to the caller's trash. Answers its path there.
+pub(super) fn take(tx: &mut Tx<'_>, bucket: &BucketRow, path: &KeyName, source: &Entry) -> Result<KeyName, Stop> {
+    let user = home_of(&tx.by.user);
     let current = format!("{TRASH}/{user}/{CURRENT}/").into_bytes();
     let path = path.as_bytes().strip_suffix(b"/").unwrap_or(path.as_bytes());
     let mut target = current.clone();
