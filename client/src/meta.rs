@@ -198,6 +198,8 @@ operations! {
     open_file: OpenFile => FileOpened(om::FileOpened);
     /// Adds written bytes to an open file, or closes it.
     sync_file: SyncFile => KeyCommitted(om::KeyCommitted);
+    /// Tells how far an open file is, and keeps writers of earlier epochs from adding to it.
+    resume_file: ResumeFile => FileOpened(om::FileOpened);
     /// Closes a file, whoever has it open.
     recover_lease: RecoverLease => Empty(om::Empty);
     /// Keeps a writer's files open.

@@ -9,7 +9,8 @@ use ozone_client::fs::FileSystem;
 use ozone_client::fs::path::{Place, Root};
 use ozone_client::fs::status::FileStatus;
 use ozone_client::memory::Memory;
-use ozone_client::proto::om::v1::{BucketInfo, KeyFound};
+use ozone_client::proto::om::v1::{BucketInfo, KeyFound, ResumeFile};
+use ozone_common::Error;
 use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
 use ozone_common::replication::Replication;
@@ -21,6 +22,7 @@ use crate::data::Holdings;
 use crate::error::{Answer, Exception, Fault};
 use crate::inodes::Inodes;
 use crate::recent::Recent;
+use crate::ticket::Ticket;
 use crate::topology::Topology;
 
 /// What a stream of bytes takes at most, in either direction: what `ozone_client` keeps on its way, with the usual tuning.
@@ -47,6 +49,11 @@ impl From<&FileStatus> for OpenFile {
     fn from(status: &FileStatus) -> Self {
         Self { length: status.length, block_size: status.block_size, kept: status.kept }
     }
+}
+
+/// Whether a writer's name is that of Hadoop's own client.
+pub(crate) fn is_hadoops(client: &str) -> bool {
+    client.starts_with("DFSClient_")
 }
 
 /// A bucket for the bytes of a file in it, which may be kept in another way than those of new ones.
@@ -136,6 +143,13 @@ impl Gateway {
         if found.blocks.len() <= LOCATED_BLOCKS_MAX {
             self.located.put(name, found);
         }
+    }
+
+    /// The file of a ticket, which `client` began through another gateway. Syncs of epochs before `epoch` add nothing to it any more.
+    pub async fn resume(&self, ticket: &Ticket, client: &str, epoch: u64) -> Result<OpenFile, Error> {
+        let request = ResumeFile { bucket: Some(ticket.address()), lease: ticket.lease, holder: client.into(), epoch };
+        let opened = self.fs.client().resume_file(&self.context(&ticket.user), request).await?;
+        Ok((&FileStatus::from(opened.info.unwrap_or_default())).into())
     }
 
     /// For one call of a user.

@@ -90,7 +90,7 @@ pub async fn start(
     listen(serving, rpc, "HDFS", rpc::serve);
     listen(serving, ofs, "ofs", rpc::serve_volumes);
     listen(serving, data, "HDFS data", data::serve);
-    tasks.spawn(shutdown.clone().run_until_cancelled_owned(topology::follow_racks(gateway.clone())));
+    tasks.spawn(shutdown.clone().run_until_cancelled_owned(topology::follow(gateway.clone())));
     tasks.spawn(health::serve(http, gateway.fs.client().clone(), shutdown.clone()));
     tracing::info!(%address, %rpc_address, %data_address, "filesystem gateway serves");
     Ok(Handle { address, rpc_address, tasks, shutdown, gateway })

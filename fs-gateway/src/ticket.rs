@@ -59,6 +59,16 @@ impl Ticket {
         BucketAddress { volume: self.volume.clone(), bucket: self.bucket.clone() }
     }
 
+    /// Of writes: whether the block's pipeline broke.
+    pub fn is_recovery(&self) -> bool {
+        self.block_size == 0
+    }
+
+    /// Of writes: grows with each block of a file, and with the block's recovery.
+    pub fn epoch(&self) -> u64 {
+        self.start.saturating_mul(2).saturating_add(1 + u64::from(self.is_recovery()))
+    }
+
     /// As a client carries it.
     pub fn seal(&self, key: &hmac::Key) -> Token {
         let identifier = Bytes::from(self.encode_to_vec());

@@ -12,7 +12,7 @@ use std::time::Duration;
 use ozone_client::CallContext;
 use ozone_client::proto::scm::v1::ListNodes;
 use parking_lot::RwLock;
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 
 use crate::gateway::Gateway;
 use crate::hadoop::{DatanodeId, DatanodeInfo};
@@ -44,6 +44,7 @@ pub(crate) struct Topology {
     others: Vec<(String, u16)>,
     /// By host.
     racks: RwLock<HashMap<String, String>>,
+    addresses: RwLock<HashMap<String, Vec<IpAddr>>>,
 }
 
 impl Topology {
@@ -53,7 +54,12 @@ impl Topology {
             let (host, port) = other.rsplit_once(':')?;
             Some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
         };
-        Self { port, others: others.iter().filter_map(split).collect(), racks: RwLock::default() }
+        Self {
+            port,
+            others: others.iter().filter_map(split).collect(),
+            racks: RwLock::default(),
+            addresses: RwLock::default(),
+        }
     }
 
     /// Whether there is a choice.
@@ -72,12 +78,28 @@ impl Topology {
     }
 
     fn choose(&self, ends: Ends, most: usize, is_wanted: impl Fn(&str) -> bool) -> Vec<DatanodeInfo> {
-        let own = (ends.own.to_canonical().to_string(), self.port);
+        let listed = self.others.iter().find(|(host, port)| *port == self.port && self.is_at(host, ends.own));
+        let own = listed.cloned().unwrap_or_else(|| (ends.own.to_canonical().to_string(), self.port));
         let mut chosen: Vec<_> = [&own].into_iter().chain(self.others.iter().filter(|other| **other != own)).collect();
         chosen.sort_by_key(|(host, _)| !is_wanted(host));
         chosen.truncate(most);
-        chosen.sort_by_key(|(host, _)| host.parse() != Ok(ends.client.to_canonical()));
+        chosen.sort_by_key(|(host, _)| !self.is_at(host, ends.client));
         chosen.into_iter().map(|(host, port)| self.describe(host, *port)).collect()
+    }
+
+    fn is_at(&self, host: &str, ip: IpAddr) -> bool {
+        let ip = ip.to_canonical();
+        host.parse() == Ok(ip) || self.addresses.read().get(host).is_some_and(|known| known.contains(&ip))
+    }
+
+    /// Finds the addresses of the others' hosts anew.
+    async fn resolve(&self) {
+        for (host, port) in &self.others {
+            match lookup_host((host.as_str(), *port)).await {
+                Ok(found) => drop(self.addresses.write().insert(host.clone(), found.map(|it| it.ip()).collect())),
+                Err(error) => tracing::warn!(%error, host, "a host of fs.others is not known"),
+            }
+        }
     }
 
     /// Its id is its address, so that all gateways call it the same.
@@ -94,13 +116,14 @@ impl Topology {
     }
 }
 
-/// Keeps racks as the container manager knows them, until it is dropped.
-pub(crate) async fn follow_racks(gateway: Arc<Gateway>) {
-    let Ok(scm) = gateway.fs.client().scm() else { return };
+/// Keeps addresses and racks up to date, until it is dropped.
+pub(crate) async fn follow(gateway: Arc<Gateway>) {
     // Soon at first: datanodes may start with this gateway.
     let mut pause = Duration::from_secs(1);
     loop {
-        match scm.list_nodes(&CallContext::new("racks", None, REFRESH), ListNodes::default()).await {
+        gateway.topology.resolve().await;
+        let ctx = CallContext::new("racks", None, REFRESH);
+        match async { gateway.fs.client().scm()?.list_nodes(&ctx, ListNodes::default()).await }.await {
             Ok(list) => {
                 let placed = list.nodes.into_iter().filter(|node| !node.rack.is_empty());
                 *gateway.topology.racks.write() =
@@ -116,6 +139,14 @@ pub(crate) async fn follow_racks(gateway: Arc<Gateway>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_gateway_that_is_listed_by_name_is_not_its_own_standby() {
+        let topology = Topology::new(9, &["localhost:8".into(), "localhost:9".into()]);
+        topology.resolve().await;
+        let all = topology.all(Ends { own: [127, 0, 0, 1].into(), client: [127, 0, 0, 1].into() });
+        assert_eq!(all.iter().map(|it| &it.id.datanode_uuid).collect::<Vec<_>>(), ["localhost:9", "localhost:8"]);
+    }
 
     #[test]
     fn blocks_are_beside_their_replicas_and_the_clients_own_host_comes_first() {

@@ -44,6 +44,7 @@ impl Creation {
             meta: None,
             attributes: status::attributes(self.mode, false, self.block_size),
             only_last: self.only_last,
+            call: 0,
         })
     }
 }
@@ -61,7 +62,7 @@ fn is_directory() -> Error {
 }
 
 impl FileSystem {
-    /// Makes a file, to which somebody writes who is called `holder` and renews the lease.
+    /// Makes a file, to which somebody writes who is called `holder` and renews the lease. `call`: as of [`FileSystem::rename`].
     ///
     /// # Errors
     /// `KeyAlreadyExists`: a directory is there, or a file that is not to be replaced; `DirectoryNotFound`; `NotADirectory`: a file is above it.
@@ -71,8 +72,9 @@ impl FileSystem {
         place: &Place,
         creation: Creation,
         holder: String,
+        call: u64,
     ) -> Result<om::FileOpened, Error> {
-        self.client.open_file(ctx, creation.request(place, holder)?).await.map_err(of_new)
+        self.client.open_file(ctx, om::OpenFile { call, ..creation.request(place, holder)? }).await.map_err(of_new)
     }
 
     /// The same for a writer in this process.
@@ -131,28 +133,6 @@ impl FileSystem {
         let bucket = self.bucket(ctx, &address).await?;
         let request = om::OpenFile { path, mode: OpenMode::Append.into(), ..om::OpenFile::default() };
         self.client.file_writer(ctx, bucket, request).await
-    }
-
-    /// The writer that has a lease, and its file as it was synced last, wherever that is by now.
-    ///
-    /// # Errors
-    /// `LeaseEnded`; `Unavailable` where it is renamed just now.
-    pub async fn leased(
-        &self,
-        ctx: &CallContext,
-        bucket: &om::BucketAddress,
-        lease: u64,
-    ) -> Result<(String, FileStatus), Error> {
-        let lease_after = lease.saturating_sub(1);
-        let request = om::ListOpenFiles { bucket: Some(bucket.clone()), lease_after, limit: 1, ..Default::default() };
-        let open = self.client.list_open_files(ctx, request).await?.files.pop().filter(|open| open.lease == lease);
-        let ended =
-            || Error::new(ErrorCode::LeaseEnded, format!("lease {lease} has ended: the file was closed or replaced"));
-        let om::OpenFileInfo { path, holder, .. } = open.ok_or_else(ended)?;
-        let status = self.look(ctx, &Place::In(bucket.clone(), path)).await?.filter(|status| status.lease == lease);
-        let moved =
-            || Error::new(ErrorCode::Unavailable, format!("the file of lease {lease} is being renamed or closed"));
-        Ok((holder, status.ok_or_else(moved)?))
     }
 
     /// Cuts a file behind its first `length` bytes, which are written anew: readers see the old file or the new one.

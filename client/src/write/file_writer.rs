@@ -69,6 +69,7 @@ pub struct FileWriter {
     inline: Bytes,
     /// What is written takes the place of what is there.
     anew: bool,
+    epoch: u64,
     writer: Option<KeyWriter>,
     tail: Tail,
     failure: Option<Error>,
@@ -130,13 +131,13 @@ impl Client {
         let synced = if opened.inline.is_empty() { info.length } else { 0 };
         // What a file has is not always kept as its bucket says now.
         let replication = if info.replication.is_empty() { bucket.replication } else { info.replication };
-        let mut writer = self.resume_file(ctx, om::BucketInfo { replication, ..bucket }, info.lease, synced);
+        let mut writer = self.leased_writer(ctx, om::BucketInfo { replication, ..bucket }, info.lease, synced);
         (writer.inline, writer.renewal) = (opened.inline, Some(renewal));
         Ok(writer)
     }
 
     /// Goes on with a file of `length` bytes, none of them inline, that somebody has open who renews its lease.
-    pub fn resume_file(&self, ctx: &CallContext, bucket: om::BucketInfo, lease: u64, length: u64) -> FileWriter {
+    pub fn leased_writer(&self, ctx: &CallContext, bucket: om::BucketInfo, lease: u64, length: u64) -> FileWriter {
         FileWriter {
             client: self.clone(),
             ctx: ctx.clone(),
@@ -145,6 +146,7 @@ impl Client {
             synced: length,
             inline: Bytes::new(),
             anew: false,
+            epoch: 0,
             writer: None,
             tail: Tail::default(),
             failure: None,
@@ -162,6 +164,11 @@ impl FileWriter {
     /// Names the file while it is written to, whatever its path is; 0 once it is closed.
     pub fn lease(&self) -> u64 {
         self.lease
+    }
+
+    /// Has its syncs refused once the file is resumed in a later epoch ([`Client::resume_file`]).
+    pub fn set_epoch(&mut self, epoch: u64) {
+        self.epoch = epoch;
     }
 
     /// Has what is written from now on take the place of what the file has, at the next sync. To be called before the first byte.
@@ -284,6 +291,7 @@ impl FileWriter {
             close,
             anew: self.anew,
             replaces,
+            epoch: self.epoch,
         };
         self.client.sync_file(&self.ctx.renewed(STEP), request).await?;
         self.synced = offset + length;

@@ -120,7 +120,8 @@ impl Store {
     /// Whether a disk volume has room for a copy of so many bytes, once what is here of its container is gone.
     pub(crate) fn has_room_for(&self, container: ContainerId, bytes: u64) -> bool {
         let here = self.shared.get(container).map(|replica| (replica.volume, replica.totals.lock().counts.used));
-        self.shared.volumes().filter(|volume| volume.failure().is_none()).any(|volume| {
+        // Of one that is into its reserve nobody knows by how much.
+        self.shared.volumes().filter(|volume| volume.failure().is_none() && volume.available() > 0).any(|volume| {
             let freed = here.filter(|(on, _)| *on == volume.number).map_or(0, |(_, used)| used);
             volume.available().saturating_add(freed) >= bytes
         })

@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use crate::gateway::is_hadoops;
+
 /// How long a packet that is not full, so the last before a flush or an end, waits for the end,
 const FLUSH: Duration = Duration::from_millis(2);
 /// and a full one for the next: a flush may end with it, but the writer may be slow as well.
@@ -16,8 +18,6 @@ const FULL: usize = 60 << 10;
 const BATCH: usize = 512 << 10;
 /// Answers held back at most; clients send up to 80 packets without any.
 const DUE_MAX: usize = 32;
-/// How Hadoop's own client begins its name.
-const JAVA_CLIENT: &str = "DFSClient_";
 
 /// Packets whose answers are held back.
 #[derive(Default)]
@@ -36,7 +36,7 @@ pub(super) struct Due {
 impl Due {
     /// Of the client of that name.
     pub fn of(client: &str) -> Self {
-        Self { ends_late: client.starts_with(JAVA_CLIENT), ..Self::default() }
+        Self { ends_late: is_hadoops(client), ..Self::default() }
     }
 
     /// How long the next packet is waited for before all is made durable; `None` where nothing is held back.

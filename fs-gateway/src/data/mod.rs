@@ -40,7 +40,7 @@ const ERROR_INVALID: u32 = 3;
 const ERROR_ACCESS_TOKEN: u32 = 5;
 const ERROR_UNSUPPORTED: u32 = 7;
 /// LIMIT: bytes of a request; it holds a path and names.
-const REQUEST_MAX: usize = 1 << 20;
+const REQUEST_MAX: usize = 64 << 10;
 /// How long a connection may wait for its next operation: longer than clients keep one.
 const IDLE: Duration = Duration::from_secs(30);
 /// How long the writer of a block may say nothing; clients send heartbeats every 30 s.
@@ -106,10 +106,13 @@ pub(crate) async fn serve(stream: TcpStream, gateway: Arc<Gateway>, shutdown: Ca
 /// Holds bytes for another gateway, and for its client should that die.
 async fn stand_by(mut wire: Wire, gateway: &Gateway) -> io::Result<()> {
     let ticket = gateway.ticket_to_write(&wire.request().await?).map_err(io::Error::other)?;
+    if ticket.standby.is_empty() {
+        return Err(io::Error::other("a block without a standby"));
+    }
     let holding = gateway.holdings.begin(&ticket);
     let outcome = holding.fill(&mut wire).await;
     drop(wire);
-    if outcome.is_err() {
+    if outcome.is_err() && !holding.is_empty() {
         tokio::time::sleep(standby::KEPT_FOR).await;
     }
     outcome

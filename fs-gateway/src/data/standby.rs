@@ -132,6 +132,10 @@ impl Holdings {
 }
 
 impl Holding<'_> {
+    pub fn is_empty(&self) -> bool {
+        self.pieces.lock().is_empty()
+    }
+
     /// Takes bytes until they are not needed any more, or there is no room for them.
     ///
     /// # Errors

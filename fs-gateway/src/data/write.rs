@@ -55,15 +55,15 @@ async fn open(gateway: &Gateway, request: &OpWriteBlock) -> Result<Option<Block>
     let header = &request.header.base_header;
     let ticket = gateway.ticket_to_write(header)?;
     match request.stage {
-        NEW_BLOCK if ticket.block_size != 0 => {
+        NEW_BLOCK if !ticket.is_recovery() => {
             let kept = Replication::from_number(ticket.kept).ok().filter(|_| ticket.kept != 0);
             let file = OpenFile { length: ticket.start, block_size: ticket.block_size, kept };
             let block = Block::at_end_of(file, gateway, &ticket).await?;
             let standby = (!ticket.standby.is_empty()).then(|| Standby::new(ticket.standby, header.clone()));
             Ok(Some(Block { standby, ..block }))
         }
-        NEW_BLOCK | STREAMING_RECOVERY => recover(gateway, &ticket, request.min_bytes_rcvd).await.map(Some),
-        CLOSE_RECOVERY => match recover(gateway, &ticket, request.min_bytes_rcvd).await {
+        NEW_BLOCK | STREAMING_RECOVERY => recover(gateway, &ticket, request).await.map(Some),
+        CLOSE_RECOVERY => match recover(gateway, &ticket, request).await {
             // The block's end closed the file; `complete` sees to it that all is there.
             Err(error) if error.code == ErrorCode::LeaseEnded => Ok(None),
             recovered => recovered.map(|_| None),
@@ -76,17 +76,16 @@ async fn open(gateway: &Gateway, request: &OpWriteBlock) -> Result<Option<Block>
     }
 }
 
-/// Goes on with a block of which another gateway answered so many bytes.
-async fn recover(gateway: &Gateway, ticket: &Ticket, answered: u64) -> Result<Block, Error> {
-    // ORDER: before the file's length is asked for: what is let go meanwhile is in the file then.
-    let held = gateway.holdings.take(ticket);
-    let (_, file) = gateway.fs.leased(&gateway.context(&ticket.user), &ticket.address(), ticket.lease).await?;
-    let mut block = Block::at_end_of((&file).into(), gateway, ticket).await?;
-    for ((offset, bytes), _room) in held {
+/// Goes on with a block that another gateway began.
+async fn recover(gateway: &Gateway, ticket: &Ticket, request: &OpWriteBlock) -> Result<Block, Error> {
+    // ORDER: first the other gateway is shut out, should it still live; what it let go by then is in the file.
+    let file = gateway.resume(ticket, &request.header.client_name, ticket.epoch()).await?;
+    let mut block = Block::at_end_of(file, gateway, ticket).await?;
+    for ((offset, bytes), _room) in gateway.holdings.take(ticket) {
         block.take(gateway, offset, bytes).await?;
     }
-    // The OM takes bytes only at the file's end: should the other gateway still live, it cannot add these again.
     block.sync().await?;
+    let answered = request.min_bytes_rcvd;
     if block.received < answered {
         let text =
             format!("{answered} bytes of the block were answered, and {} outlived their gateway", block.received);
@@ -170,7 +169,8 @@ impl Block {
         })?;
         let ctx = gateway.context(&ticket.user);
         let bucket = kept_as(gateway.fs.bucket(&ctx, &ticket.address()).await?, file.kept);
-        let writer = gateway.fs.client().resume_file(&ctx, bucket, ticket.lease, file.length);
+        let mut writer = gateway.fs.client().leased_writer(&ctx, bucket, ticket.lease, file.length);
+        writer.set_epoch(ticket.epoch());
         Ok(Self { writer, size: file.block_size, received, unsynced: 0, memory: None, standby: None })
     }
 
@@ -183,6 +183,8 @@ impl Block {
         if new.is_empty() {
             return Ok(());
         }
+        // A copy of payload: a few new bytes must not keep all of a large packet in memory, uncounted.
+        let new = if 2 * new.len() < bytes.len() { Bytes::copy_from_slice(&new) } else { new };
         if let Some(standby) = &mut self.standby {
             standby.add(self.received, new.clone());
         }
@@ -222,10 +224,11 @@ impl Block {
 
     /// After the last byte. A block that is not full is the file's last, unless the client says that it goes on: then the file is closed with it, in one step.
     async fn end(mut self, gateway: &Gateway, goes_on: bool) -> Result<(), Error> {
-        if goes_on || self.received >= self.size {
+        let lease = self.writer.lease();
+        // The gateway that opened the file is told `complete`, and would not know that another closed it.
+        if goes_on || self.received >= self.size || gateway.open.get(&lease).is_none() {
             return self.sync().await;
         }
-        let lease = self.writer.lease();
         self.writer.close().await?;
         gateway.closed.put(lease, ());
         if let Some(standby) = &mut self.standby {

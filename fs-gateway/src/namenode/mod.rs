@@ -39,8 +39,6 @@ pub(crate) struct Call {
     pub ends: Ends,
     /// The same at whichever gateway the client repeats it; 0 where it changes nothing, or has no name.
     pub id: u64,
-    /// The client says that it asked before, maybe at a gateway that died.
-    pub is_repeated: bool,
 }
 
 impl Call {

@@ -6,19 +6,20 @@ use std::time::Duration;
 use ozone_client::fs::Creation;
 use ozone_client::fs::path::{Place, Root};
 use ozone_client::fs::status::FileStatus;
-use ozone_client::proto::om::v1::{FileOpened, OpenFile, OpenMode, RecoverLease, RenewLease, SyncFile};
+use ozone_client::proto::om::v1::{OpenFile, OpenMode, RecoverLease, RenewLease, SyncFile};
+use ozone_common::ErrorCode;
 use ozone_common::replication::Replication;
-use ozone_common::{Error, ErrorCode};
 
 use super::locate::{block_id, file_of};
 use super::{Call, describe_named};
 use crate::error::{Answer, Exception, Fault};
-use crate::gateway;
+use crate::gateway::{self, is_hadoops};
 use crate::hadoop::{
     AddBlockRequest, AppendRequest, AppendResponse, Bool, ClientName, CompleteRequest, CreateRequest, ExtendedBlock,
     FileStatusResponse, LocatedBlock, LocatedBlockResponse, Src, UpdateBlockRequest, Void,
 };
 use crate::ticket::Ticket;
+use crate::topology::Ends;
 
 /// `create_flag`.
 const CREATE: u32 = 1;
@@ -47,26 +48,10 @@ pub async fn create(call: &Call, request: CreateRequest) -> Answer<FileStatusRes
         block_size,
         only_last: !create_parent,
     };
-    let opened = match call.fs.open_new(&call.ctx, &place, creation, client_name.clone()).await {
-        Err(error) if error.code == ErrorCode::KeyAlreadyExists => {
-            let is_empty = |opened: &FileOpened| opened.info.as_ref().is_some_and(|info| info.length == 0);
-            opened_before(call, &place, &client_name).await.filter(is_empty).ok_or(error)
-        }
-        opened => opened,
-    };
+    let opened = call.fs.open_new(&call.ctx, &place, creation, client_name, call.id).await;
     let status = FileStatus::from(opened.map_err(|error| Fault::at(error, &src))?.info.unwrap_or_default());
     call.gateway.open.put(status.lease, gateway::OpenFile { length: 0, block_size, kept: status.kept });
     Ok(FileStatusResponse { fs: Some(opened_status(&status)) })
-}
-
-/// The file that an earlier attempt of this call opened, at a gateway that died before it answered. Where that cannot be shown, the call's refusal stands.
-async fn opened_before(call: &Call, place: &Place, client: &str) -> Option<FileOpened> {
-    if !call.is_repeated {
-        return None;
-    }
-    let found = call.fs.locate(&call.ctx, place, 0, 1).await.ok()?;
-    held_by(call, place, found.info.as_ref()?.lease, client).await.ok()?;
-    Some(FileOpened { info: found.info, inline: found.inline })
 }
 
 /// For a file to be closed that could not be written to.
@@ -79,27 +64,19 @@ fn opened_status(status: &FileStatus) -> crate::hadoop::FileStatus {
 
 /// Always goes on in a block of its own.
 pub async fn append(call: &Call, request: AppendRequest) -> Answer<AppendResponse> {
-    let AppendRequest { src, client_name } = request;
-    let place = call.place_to("append to", &src).await?;
-    let Place::In(bucket, path) = place.clone() else { return Err(Fault::not_a_file(&src)) };
+    let AppendRequest { src, client_name: holder } = request;
+    let Place::In(bucket, path) = call.place_to("append to", &src).await? else { return Err(Fault::not_a_file(&src)) };
     if path.is_empty() {
         return Err(Fault::not_a_file(&src));
     }
-    let (fs, holder) = (&call.fs, client_name.clone());
-    let request =
-        OpenFile { bucket: Some(bucket.clone()), path, holder, mode: OpenMode::Append.into(), ..OpenFile::default() };
-    let opened = match fs.client().open_file(&call.ctx, request).await {
-        Err(error) if error.code == ErrorCode::LeaseHeld => {
-            opened_before(call, &place, &client_name).await.ok_or(error)
-        }
-        opened => opened,
-    };
-    let opened = opened.map_err(|error| Fault::at(error, &src))?;
+    let (fs, mode) = (&call.fs, OpenMode::Append.into());
+    let request = OpenFile { bucket: Some(bucket.clone()), path, holder, mode, call: call.id, ..OpenFile::default() };
+    let opened = fs.client().open_file(&call.ctx, request).await.map_err(|error| Fault::at(error, &src))?;
     let status = FileStatus::from(opened.info.unwrap_or_default());
     if !opened.inline.is_empty() {
         // They move to a block: what comes behind them can only be in others.
         let bucket = gateway::kept_as(fs.bucket(&call.ctx, &bucket).await?, status.kept);
-        let mut writer = fs.client().resume_file(&call.ctx, bucket.clone(), status.lease, 0);
+        let mut writer = fs.client().leased_writer(&call.ctx, bucket.clone(), status.lease, 0);
         let moved = async {
             writer.write(opened.inline).await?;
             writer.sync().await
@@ -129,10 +106,15 @@ pub async fn add_block(call: &Call, request: AddBlockRequest) -> Answer<LocatedB
     let known = match call.gateway.open.get(&lease) {
         Some(known) => known,
         // Another gateway opened it.
-        None => (&held_by(call, &place, lease, &client_name).await.map_err(|error| Fault::at(error, &src))?).into(),
+        None => {
+            let ticket = Ticket { lease, ..call.ticket(&place, 0) };
+            call.gateway.resume(&ticket, &client_name, 0).await.map_err(|error| Fault::at(error, &src))?
+        }
     };
     let start = previous.map_or(known.length, end_of);
-    let mut datanodes = call.gateway.topology.all(call.ends);
+    // Other clients give up where the first is dead, so theirs is the one that is known to live.
+    let client = if is_hadoops(&client_name) { call.ends.client } else { call.ends.own };
+    let mut datanodes = call.gateway.topology.all(Ends { client, ..call.ends });
     datanodes.retain(|datanode| {
         !exclude_nodes.iter().any(|excluded| excluded.id.datanode_uuid == datanode.id.datanode_uuid)
     });
@@ -163,15 +145,7 @@ pub async fn add_block(call: &Call, request: AddBlockRequest) -> Answer<LocatedB
     Ok(LocatedBlockResponse { block })
 }
 
-/// The file of a lease in the bucket of `place`, where it is that client's.
-async fn held_by(call: &Call, place: &Place, lease: u64, client: &str) -> Result<FileStatus, Error> {
-    let ended = || Error::new(ErrorCode::LeaseEnded, format!("Holder {client} does not have any open files."));
-    let Place::In(bucket, _) = place else { return Err(ended()) };
-    let (holder, status) = call.fs.leased(&call.ctx, bucket, lease).await?;
-    if holder == client { Ok(status) } else { Err(ended()) }
-}
-
-/// A pipeline broke: the token with which its block goes on at the standby, which asks how far the file is.
+/// A pipeline broke: the token with which its block goes on at the standby, which asks the OM whose the file is, and how far.
 pub async fn update_block(call: &Call, request: UpdateBlockRequest) -> Answer<LocatedBlockResponse> {
     let b = request.block;
     let bucket = b.pool_id.strip_prefix(&call.gateway.pool).map(|bucket| Root::Volumes.find(bucket));

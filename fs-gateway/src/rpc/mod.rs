@@ -260,9 +260,9 @@ fn success(header: &RpcRequestHeader) -> RpcResponseHeader {
     }
 }
 
-/// Client and number of a call in 64 bits; 0 where the client has no id.
-fn call_id(header: &RpcRequestHeader) -> u64 {
-    let name = [&header.client_id[..], &header.call_id.to_be_bytes()].concat();
+/// User, client and number of a call in 64 bits; 0 where the client has no id.
+fn call_id(user: &str, header: &RpcRequestHeader) -> u64 {
+    let name = [&header.client_id[..], &header.call_id.to_be_bytes(), user.as_bytes()].concat();
     let digest = ring::digest::digest(&ring::digest::SHA256, &name);
     digest.as_ref().first_chunk().filter(|_| !header.client_id.is_empty()).map_or(0, |first| u64::from_be_bytes(*first))
 }
@@ -300,8 +300,8 @@ async fn answer(gateway: Arc<Gateway>, session: Arc<Session>, header: RpcRequest
     let run = async {
         let Session { user, ends, fs, .. } = &*session;
         let (ctx, user, fs) = (gateway.context(user), user.clone(), fs.clone());
-        let (id, is_repeated) = (if method.changes { call_id(&header) } else { 0 }, header.retry_count() > 0);
-        let call = Call { ctx, user, proof: session.proof, ends: *ends, id, is_repeated, fs, gateway: gateway.clone() };
+        let id = if method.changes { call_id(&user, &header) } else { 0 };
+        let call = Call { ctx, user, proof: session.proof, ends: *ends, id, fs, gateway: gateway.clone() };
         let started = Instant::now();
         let outcome = async {
             gateway.make_root(&call.ctx).await?;

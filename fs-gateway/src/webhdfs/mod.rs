@@ -158,7 +158,7 @@ async fn perform(gateway: Arc<Gateway>, ends: Ends, request: Request<Incoming>) 
     })?;
     let (user, proof) = delegation::authenticate(&gateway, ends.client, &parameters).await?;
     let (ctx, fs) = (gateway.context(&user), gateway.fs.clone());
-    let call = Call { ctx, user, proof, ends, id: 0, is_repeated: false, fs, gateway };
+    let call = Call { ctx, user, proof, ends, id: 0, fs, gateway };
     call.gateway.make_root(&call.ctx).await?;
     let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let url = format!("http://{host}{}", head.uri);

@@ -20,10 +20,10 @@ fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
     [vec![(number << 3) | 2], delimited(bytes)].concat()
 }
 
-/// A message: the header of call `id`, which says that it is a second attempt, and further parts.
+/// A message: the header of call `id`, and further parts.
 fn frame(id: i8, parts: &[Vec<u8>]) -> Vec<u8> {
     let zigzag = ((id << 1) ^ (id >> 7)) as u8;
-    let mut body = delimited(&[vec![0x08, 2, 0x18, zigzag, 0x28, 2], field(4, &[7; 16])].concat());
+    let mut body = delimited(&[vec![0x08, 2, 0x18, zigzag], field(4, &[7; 16])].concat());
     body.extend(parts.iter().flat_map(|part| delimited(part)));
     [(body.len() as u32).to_be_bytes().to_vec(), body].concat()
 }
@@ -94,7 +94,8 @@ fn a_call_that_is_repeated_at_a_gateway_that_never_saw_it_succeeds_again() {
         |id, method, request: &[Vec<u8>]| !ask(&address, &numbered(id, method, request.concat())).contains("Exception");
     // Not in place of another, in blocks of 512 bytes.
     let rest = vec![0x20, 1, 0x28, 1, 0x30, 3, 0x38, 0x80, 4];
-    let outcomes = |first: i8, client: &[u8]| {
+    let client = b"writer";
+    let outcomes = |first: i8| {
         [
             renames(first, b"/a", b"/c"),
             renames(first + 1, b"/b", b"/into"),
@@ -102,9 +103,9 @@ fn a_call_that_is_repeated_at_a_gateway_that_never_saw_it_succeeds_again() {
             opens(first + 3, "append", &[field(1, b"/old"), field(2, client)]),
         ]
     };
-    assert_eq!(outcomes(1, b"one"), [true; 4]);
+    assert_eq!(outcomes(1), [true; 4]);
     cluster.kill_all();
     cluster.start_again();
-    assert_eq!(outcomes(1, b"one"), [true; 4]);
-    assert_eq!(outcomes(11, b"a rival"), [false; 4]);
+    assert_eq!(outcomes(1), [true; 4]);
+    assert_eq!(outcomes(11), [false; 4], "other calls of that client");
 }

@@ -297,6 +297,17 @@ pub enum Command {
     OpenFile(OpenFile),
     /// Adds bytes to an open file.
     SyncFile(SyncFile),
+    /// Tells how far an open file is, and keeps earlier gateways from adding to it.
+    ResumeFile {
+        /// The bucket.
+        address: Address,
+        /// The file's.
+        lease: u64,
+        /// Whose it has to be.
+        holder: String,
+        /// Syncs of earlier ones are refused from now on.
+        epoch: u64,
+    },
     /// Closes an open file.
     RecoverLease {
         /// Its bucket.
@@ -409,6 +420,7 @@ impl Command {
             | Self::SetAttributes(_)
             | Self::OpenFile(_)
             | Self::SyncFile(_)
+            | Self::ResumeFile { .. }
             | Self::RenewLease { .. }
             | Self::ChangeAcl { .. }
             | Self::AddShard => false,
@@ -779,6 +791,8 @@ pub struct OpenFile {
     pub facts: Facts,
     /// The directory of a new one has to be there.
     pub only_last: bool,
+    /// Names it across sessions; 0 = nothing does.
+    pub call: u64,
 }
 
 /// See [`Command::SyncFile`].
@@ -802,6 +816,8 @@ pub struct SyncFile {
     pub anew: bool,
     /// Or of so many of its last blocks.
     pub replaces: usize,
+    /// Refused once the file was resumed in a later one; 0 = never.
+    pub epoch: u64,
     /// Members of the group now.
     pub members: u32,
 }

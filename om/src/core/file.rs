@@ -35,7 +35,7 @@ use crate::tables::{corrupt, decode, encode, value};
 
 /// Makes a file, or takes one to append to it, and gives its lease.
 pub(super) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, Stop> {
-    let OpenFile { address, path, holder, mode, facts, only_last } = request;
+    let OpenFile { address, path, holder, mode, facts, only_last, call } = request;
     let bucket = tx.bucket(&address)?;
     let id = BucketId(bucket.id);
     version::require_none(&bucket, "an open file", "write the key whole")?;
@@ -51,6 +51,9 @@ pub(super) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, Stop> {
                 let message = format!("`{path}` is encrypted: nothing can be appended to it");
                 return Err(Error::new(ErrorCode::NotSupported, message).into());
             }
+            if is_opened_by(tx.view, id, &row, call)? {
+                return describe(tx.view, &bucket, &path, &row);
+            }
             tx.take_lease(id, &path, &row)?;
             let row = KeyRow { lease: tx.stamp.sequence, ..row };
             tx.put_lease(id, &place.name, &row);
@@ -63,6 +66,11 @@ pub(super) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, Stop> {
             let (place, there) = tx.make_place(&bucket, &path, true)?;
             if bucket.layout() == Layout::FileSystemOptimized && place.name.ends_with(b"/") {
                 return Err(Error::new(ErrorCode::NotAFile, format!("`{path}` names a directory")).into());
+            }
+            if let Some(row) = &there
+                && is_opened_by(tx.view, id, row, call)?
+            {
+                return describe(tx.view, &bucket, &path, row);
             }
             if there.is_some() && mode == OpenMode::Create {
                 return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{path}` exists already")).into());
@@ -82,15 +90,25 @@ pub(super) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, Stop> {
             (place.name, row)
         }
     };
-    let opened = OpenRow { name: Bytes::copy_from_slice(&name), holder, opened_ms: tx.stamp.now_ms };
+    let opened = OpenRow { name: Bytes::copy_from_slice(&name), holder, opened_ms: tx.stamp.now_ms, call, epoch: 0 };
     tx.holder(&opened.holder)?.files += 1;
     tx.renew(&opened.holder)?;
     tx.batch.put(open::TABLE, open::key(id, row.lease), encode(&opened));
+    describe(tx.view, &bucket, &path, &row)
+}
+
+/// Whether an earlier attempt of a call got the lease that a file has.
+fn is_opened_by(view: &dyn Read, bucket: BucketId, row: &KeyRow, call: u64) -> Result<bool, Stop> {
+    Ok(call != 0 && row.lease != 0 && open::get(view, bucket, row.lease)?.is_some_and(|open| open.call == call))
+}
+
+/// An open file, for its writer.
+fn describe(view: &dyn Read, bucket: &BucketRow, path: &KeyName, row: &KeyRow) -> Result<Op, Stop> {
     let inline = match row.inline_copies {
         0 => None,
-        _ => tx.view.get(value::TABLE, &value::key(id, row.generation))?,
+        _ => view.get(value::TABLE, &value::key(BucketId(bucket.id), row.generation))?,
     };
-    let info = Some(key_info(path.to_shared(), &row, &bucket, true));
+    let info = Some(key_info(path.to_shared(), row, bucket, true));
     Ok(Op::FileOpened(om::FileOpened { info, inline: inline.unwrap_or_default() }))
 }
 
@@ -98,7 +116,7 @@ pub(super) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, Stop> {
 ///
 /// # Errors
 /// `LeaseEnded`; `KeyNotFound` where a directory above it was deleted.
-fn opened(view: &dyn Read, bucket: &BucketRow, lease: u64) -> Result<(KeyName, Entry), Stop> {
+fn opened(view: &dyn Read, bucket: &BucketRow, lease: u64) -> Result<(OpenRow, KeyName, Entry), Stop> {
     let id = BucketId(bucket.id);
     let ended =
         || Error::new(ErrorCode::LeaseEnded, format!("lease {lease} has ended: the file was closed or replaced"));
@@ -106,7 +124,7 @@ fn opened(view: &dyn Read, bucket: &BucketRow, lease: u64) -> Result<(KeyName, E
     let deleted = || Error::new(ErrorCode::KeyNotFound, "the file was deleted while it was written to");
     let path = path_of(view, bucket, &row.name)?.ok_or_else(deleted)?;
     let entry = find(view, bucket, &path, None)?.filter(|entry| entry.row.lease == lease).ok_or_else(ended)?;
-    Ok((KeyName::new(path)?, entry))
+    Ok((row, KeyName::new(path)?, entry))
 }
 
 /// The path of a row that is there; `None` where nothing leads to it.
@@ -125,11 +143,12 @@ pub(super) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, Stop> {
     let bucket = tx.bucket(&sync.address)?;
     let id = BucketId(bucket.id);
     version::require_none(&bucket, "an open file", "write the key whole")?;
-    let (path, Entry { place, row: was }) = opened(tx.view, &bucket, sync.lease)?;
+    let (open, path, Entry { place, row: was }) = opened(tx.view, &bucket, sync.lease)?;
     tx.allows(&Need { object: Object::Key(sync.address.clone(), path, None), right: Right::Write })?;
-    if let Some(open) = open::get(tx.view, id, sync.lease)? {
-        tx.renew(&open.holder)?;
+    if (1..open.epoch).contains(&sync.epoch) {
+        return Err(Error::new(ErrorCode::StaleEpoch, "the file's writer goes on through another gateway").into());
     }
+    tx.renew(&open.holder)?;
     let is_inline = matches!(sync.data, Data::Inline(_));
     if is_inline && !sync.close {
         return Err(Error::invalid("inline bytes are for a file that is closed").into());
@@ -184,6 +203,20 @@ pub(super) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, Stop> {
     }
     let (generation, modified_ms) = (row.written(), row.modified_ms);
     Ok(Op::KeyCommitted(om::KeyCommitted { generation, modified_ms, replaced: true, ..Default::default() }))
+}
+
+/// Tells a writer how far its file is. It stays so until a sync of `epoch` or later: a gateway that the writer has left may still try one.
+pub(super) fn resume(tx: &mut Tx<'_>, address: &Address, lease: u64, holder: &str, epoch: u64) -> Result<Op, Stop> {
+    let bucket = tx.bucket(address)?;
+    let (open, path, entry) = opened(tx.view, &bucket, lease)?;
+    tx.allows(&Need { object: Object::Key(address.clone(), path.clone(), None), right: Right::Write })?;
+    if open.holder != holder {
+        return Err(Error::new(ErrorCode::LeaseEnded, format!("`{holder}` does not have lease {lease}")).into());
+    }
+    if epoch > open.epoch {
+        tx.batch.put(open::TABLE, open::key(BucketId(bucket.id), lease), encode(&OpenRow { epoch, ..open }));
+    }
+    describe(tx.view, &bucket, &path, &entry.row)
 }
 
 /// Closes a file as it was synced last, whoever has it open. One that is closed stays so.

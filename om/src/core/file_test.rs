@@ -132,6 +132,7 @@ impl Test {
             _ => None,
         };
         let open = OpenFile {
+            call: 0,
             address: self.address.clone(),
             path: name(path.as_bytes()),
             holder: holder(writer),
@@ -225,6 +226,7 @@ impl Test {
     fn syncing(&self, lease: u64, offset: u64, length: u64, data: Data, close: bool, anew: bool) -> Command {
         let (address, holder) = (self.address.clone(), client(0));
         Command::SyncFile(SyncFile {
+            epoch: 0,
             holder,
             address,
             lease,
@@ -425,6 +427,55 @@ fn random_writers_equal_the_model() {
         for done in [true, false] {
             let count = seen.get(&(what, done)).copied().unwrap_or(0);
             assert!(count >= 50, "`{what}` with success {done}: {count} times");
+        }
+    }
+}
+
+#[test]
+fn a_writer_goes_on_through_another_gateway_and_the_first_adds_nothing_more() {
+    for (seed, mode, refusal) in
+        [(0, OpenMode::Create, ErrorCode::KeyAlreadyExists), (1, OpenMode::Append, ErrorCode::LeaseHeld)]
+    {
+        let mut test = Test::new(seed);
+        let address = test.address.clone();
+        if mode == OpenMode::Append {
+            test.expect("put", Command::CommitKey(put(address.clone(), b"a", "o", "")), None);
+        }
+        let open = |call| {
+            let (address, path, facts) = (address.clone(), name(b"a"), Facts::default());
+            Command::OpenFile(OpenFile { address, path, holder: holder(0), mode, facts, only_last: false, call })
+        };
+        let first = test.expect("open", open(7), None);
+        assert_eq!(test.expect("again", open(7), None), first);
+        test.expect("another thread of that writer", open(8), Some(refusal));
+        let Some(Reply::FileOpened(om::FileOpened { info: Some(om::KeyInfo { lease, .. }), .. })) = first else {
+            panic!()
+        };
+
+        let resume =
+            |writer, epoch| Command::ResumeFile { address: address.clone(), lease, holder: holder(writer), epoch };
+        test.expect("another writer", resume(1, 9), Some(ErrorCode::LeaseEnded));
+        test.expect("resume", resume(0, 2), None);
+        test.expect("a look", resume(0, 0), None);
+        let mut offset = 0;
+        for (epoch, refusal) in [(1, Some(ErrorCode::StaleEpoch)), (2, None), (3, None)] {
+            let (blocks, grants) = test.blocks();
+            let (length, data) = (7 * blocks.len() as u64, Data::Blocks { blocks, grants });
+            let (holder, address) = (client(0), address.clone());
+            let sync = SyncFile {
+                holder,
+                address,
+                lease,
+                offset,
+                length,
+                data,
+                close: false,
+                anew: false,
+                replaces: 0,
+                epoch,
+                members: 1,
+            };
+            offset += test.expect("sync", Command::SyncFile(sync), refusal).map_or(0, |_| length);
         }
     }
 }

@@ -235,6 +235,7 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, Stop> {
         Command::SetAttributes(set) => attributes::set(tx, set),
         Command::OpenFile(request) => file::open(tx, request),
         Command::SyncFile(request) => file::sync(tx, request),
+        Command::ResumeFile { address, lease, holder, epoch } => file::resume(tx, &address, lease, &holder, epoch),
         Command::RecoverLease { address, path } => file::recover(tx, &address, &path),
         Command::RenewLease { holder } => file::renew(tx, &holder),
         Command::ExpireLeases { files, silent_ms } => file::expire(tx, &files, silent_ms),

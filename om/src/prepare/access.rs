@@ -100,6 +100,7 @@ pub fn needs(op: &Op) -> Result<Vec<Need>, Error> {
         Op::RecoverLease(r) => key(&r.bucket, &r.path, Right::Write),
         // And on the file, once that is known.
         Op::SyncFile(r) => bucket(&r.bucket, Right::Write),
+        Op::ResumeFile(r) => bucket(&r.bucket, Right::Write),
         Op::ListOpenFiles(om::ListOpenFiles { bucket: address @ Some(_), .. }) => bucket(address, Right::List),
         Op::CommitPart(r) => key(&r.bucket, &r.key, Right::Write),
         Op::CompleteUpload(r) => key(&r.bucket, &r.key, Right::Write),

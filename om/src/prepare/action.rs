@@ -101,6 +101,8 @@ actions! {
     OpenFile = "OPEN_FILE", true;
     /// Add bytes to it, or close it.
     SyncFile = "SYNC_FILE", true;
+    /// Go on with it through another gateway.
+    ResumeFile = "RESUME_FILE", true;
     /// Close it for its writer.
     RecoverLease = "RECOVER_LEASE", true;
     /// Keep files open.
@@ -273,6 +275,7 @@ pub fn of(op: &Op) -> (Action, Resource) {
         Op::SetAttributes(r) => (Action::SetAttributes, key(&r.bucket, &r.path)),
         Op::OpenFile(r) => (Action::OpenFile, key(&r.bucket, &r.path)),
         Op::SyncFile(r) => (Action::SyncFile, bucket(&r.bucket)),
+        Op::ResumeFile(r) => (Action::ResumeFile, bucket(&r.bucket)),
         Op::RecoverLease(r) => (Action::RecoverLease, key(&r.bucket, &r.path)),
         Op::RenewLease(_) => (Action::RenewLease, Resource::Cluster),
         Op::ListOpenFiles(r) => (Action::ListOpenFiles, bucket(&r.bucket)),

@@ -31,6 +31,7 @@ impl<L: Log> Om<L> {
             mode,
             facts: Facts { content_type, meta, attributes, ..Facts::default() },
             only_last: request.only_last,
+            call: request.call,
         };
         self.change(context, Command::OpenFile(open)).await
     }
@@ -46,9 +47,16 @@ impl<L: Log> Om<L> {
             close: request.close,
             anew: request.anew,
             replaces: request.replaces as usize,
+            epoch: request.epoch,
             members: self.members(),
         };
         self.change(context, Command::SyncFile(sync)).await
+    }
+
+    pub(super) async fn resume_file(&self, context: &Context<'_>, request: om::ResumeFile) -> Result<Bytes, Error> {
+        let om::ResumeFile { bucket, lease, holder, epoch } = request;
+        convert::name(&holder, "a writer")?;
+        self.change(context, Command::ResumeFile { address: convert::address(bucket)?, lease, holder, epoch }).await
     }
 
     pub(super) async fn recover_lease(&self, context: &Context<'_>, request: om::RecoverLease) -> Result<Bytes, Error> {

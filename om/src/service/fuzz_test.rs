@@ -231,6 +231,7 @@ fn samples() -> Vec<Op> {
             meta: None,
             attributes: Some(om::Attributes { mode: Some(0o640), block_size: 1 << 20, ..Default::default() }),
             only_last: true,
+            call: 0,
         }),
         Op::SyncFile(om::SyncFile {
             bucket: address(),
@@ -241,6 +242,7 @@ fn samples() -> Vec<Op> {
             close: true,
             ..Default::default()
         }),
+        Op::ResumeFile(om::ResumeFile { bucket: address(), lease: 5, holder: "writer".into(), epoch: 2 }),
         Op::RecoverLease(om::RecoverLease { bucket: address(), path: "a/log".into() }),
         Op::RenewLease(om::RenewLease { holder: "spark-7".into() }),
         Op::ListOpenFiles(om::ListOpenFiles { bucket: address(), limit: 10, ..Default::default() }),

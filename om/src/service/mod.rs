@@ -249,6 +249,7 @@ impl<L: Log> Om<L> {
             Op::SetAttributes(request) => self.set_attributes(context, request).await,
             Op::OpenFile(request) => self.open_file(context, request).await,
             Op::SyncFile(request) => self.sync_file(context, request).await,
+            Op::ResumeFile(request) => self.resume_file(context, request).await,
             Op::RecoverLease(request) => self.recover_lease(context, request).await,
             Op::RenewLease(request) => self.renew_lease(context, request).await,
             Op::ListOpenFiles(request) => self.list_open_files(context, request).await,

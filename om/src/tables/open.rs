@@ -9,7 +9,7 @@ pub const TABLE: Table = Table("open");
 /// Writers that have any.
 pub const HOLDERS: Table = Table("lease_holder");
 
-/// Tags 1–3 in use.
+/// Tags 1–5 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct OpenRow {
     /// What follows the bucket's id in the key of the file's row.
@@ -21,6 +21,12 @@ pub struct OpenRow {
     /// UTC.
     #[prost(uint64, tag = "3")]
     pub opened_ms: u64,
+    /// The call that opened it, where that may be repeated in another session; else 0.
+    #[prost(fixed64, tag = "4")]
+    pub call: u64,
+    /// In which it was resumed last.
+    #[prost(uint64, tag = "5")]
+    pub epoch: u64,
 }
 
 /// Tags 1–2 in use.
@@ -64,7 +70,7 @@ mod tests {
 
     #[test]
     fn examples() {
-        let row = OpenRow { name: "cat.jpg".into(), holder: "spark-7".into(), opened_ms: 61_000 };
+        let row = OpenRow { name: "cat.jpg".into(), holder: "spark-7".into(), opened_ms: 61_000, ..OpenRow::default() };
         crate::tables::test_support::check_example(&row, "open");
         crate::tables::test_support::check_example(&HolderRow { renewed_ms: 61_000, files: 2 }, "lease_holder");
         assert_eq!(split(&key(BucketId(7), 9)).unwrap(), (BucketId(7), 9));
