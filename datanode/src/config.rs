@@ -46,6 +46,8 @@ pub struct Config {
     pub queued_per_connection: ByteSize,
     /// Bytes of open blocks that may be on their way into the store, all connections together.
     pub open_blocks_memory: ByteSize,
+    /// Whether clients and datanodes on this host reach it by a Unix socket and shared memory, rather than by TCP.
+    pub local: bool,
     /// Bytes a second that copies of containers to this node may take, and as much those from it.
     pub copy_bandwidth: ByteSize,
     /// A disk volume is taken out of use once a write or read of it has gone on for so long.
@@ -80,6 +82,7 @@ impl Default for Config {
             handling_per_connection: ByteSize::mib(32),
             queued_per_connection: ByteSize::mib(8),
             open_blocks_memory: ByteSize::mib(128),
+            local: true,
             copy_bandwidth: ByteSize::mib(100),
             disk_timeout: TimeSpan::secs(60),
             scan_bandwidth: ByteSize::mib(10),

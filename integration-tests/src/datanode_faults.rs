@@ -22,11 +22,13 @@ const HEALING_MAX: Duration = Duration::from_secs(120);
 const DISK_BYTES: u64 = 1 << 30;
 
 /// A cluster that forgets the dead soon.
-const SETTINGS: [&str; 11] = [
+const SETTINGS: [&str; 12] = [
     "scm.heartbeat=200ms",
     "scm.stale_after=1s",
     "scm.dead_after=3s",
     "scm.replication_interval=300ms",
+    // Else nothing but greetings would go through the links that are cut.
+    "datanode.local=false",
     "datanode.scan_bandwidth=1GiB",
     "datanode.scan_interval=1s",
     "datanode.metadata_scan_interval=1s",

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ozone_common::checksum::crc32c;
 use ozone_common::env::Env;
+use ozone_datanode::Config;
 use ozone_ec::{Layout, Scheme, Stripe, Trailer};
 use ozone_proto::common::v1::NodeAddress;
 use ozone_proto::scm::v1::{
@@ -15,7 +16,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::fake_scm::FakeScm;
-use crate::node::{Node, block, bytes, damage, member, secret};
+use crate::node::{Node, block, bytes, config, damage, member, secret};
 
 const SCHEME: &str = "rs-3-2-512k";
 const CELL: usize = 512 << 10;
@@ -28,8 +29,15 @@ struct Member {
 
 impl Member {
     async fn start() -> Self {
+        Self::reached(true).await
+    }
+
+    /// Past the network, or by TCP alone.
+    async fn reached(local: bool) -> Self {
         let scm = FakeScm::start(secret()).await;
-        let node = Node::fresh_with(&scm.address.to_string()).await;
+        let folder = tempfile::tempdir().unwrap();
+        let config = Config { local, ..config(folder.path(), Some(&scm.address.to_string())) };
+        let node = Node::with(config, folder.into()).await;
         scm.registration(1).await;
         Self { scm, node }
     }
@@ -305,7 +313,7 @@ async fn a_replica_goes_neither_for_a_copy_without_room_nor_by_a_late_command() 
 
 #[tokio::test]
 async fn a_copy_goes_on_where_it_was_when_its_only_source_comes_back() {
-    let (source, target) = (Member::start().await, Member::start().await);
+    let (source, target) = (Member::reached(false).await, Member::start().await);
     for local in 1..=10 {
         source.node.client.put(block(1, local), &bytes(100_000, local as u8)).await.unwrap();
     }

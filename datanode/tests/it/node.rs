@@ -84,7 +84,11 @@ impl Node {
     }
 
     pub async fn on(folder: Arc<tempfile::TempDir>, scm: Option<&str>) -> Self {
-        let (handle, shutdown) = start(config(folder.path(), scm)).await.unwrap();
+        Self::with(config(folder.path(), scm), folder).await
+    }
+
+    pub async fn with(config: Config, folder: Arc<tempfile::TempDir>) -> Self {
+        let (handle, shutdown) = start(config).await.unwrap();
         let client = Client::new(&handle);
         Self { folder, handle, shutdown, client }
     }

@@ -48,12 +48,21 @@ pub struct DataServerConfig {
     pub handling_bytes_max: usize,
     /// Bytes of answers queued on one connection from which on [`Responder::room`] waits.
     pub queued_bytes_max: usize,
+    /// Whether clients on this host are shown the way past the network.
+    pub local: bool,
 }
 
 impl DataServerConfig {
     /// The defaults: 4096 connections, 32 MiB handled and 8 MiB queued per connection.
     pub fn new(cluster: ClusterId, datanode: DatanodeId) -> Self {
-        Self { cluster, datanode, connections_max: 4096, handling_bytes_max: 32 << 20, queued_bytes_max: 8 << 20 }
+        Self {
+            cluster,
+            datanode,
+            connections_max: 4096,
+            handling_bytes_max: 32 << 20,
+            queued_bytes_max: 8 << 20,
+            local: true,
+        }
     }
 }
 
@@ -235,8 +244,8 @@ pub async fn serve<H: DataHandler>(
     handler: Arc<H>,
     shutdown: CancellationToken,
 ) {
-    let (doorstep, local) = match local::listen() {
-        Ok((listener, local)) => (Some(listener), Some(local)),
+    let (doorstep, local) = match config.local.then(local::listen).transpose() {
+        Ok(listening) => listening.unzip(),
         Err(error) => {
             tracing::warn!(%error, "no Unix socket: clients on this host use TCP");
             (None, None)
