@@ -197,9 +197,16 @@ impl FileSystem {
             }
             Place::In(bucket, path) => {
                 let attributes = status::attributes(mode, true, 0);
-                let (bucket, path) = (Some(bucket.clone()), path.clone());
-                let request = om::CreateDirectory { bucket, path, attributes, only_last };
-                self.client.create_directory(ctx, request).await.map(drop)
+                let request =
+                    om::CreateDirectory { bucket: Some(bucket.clone()), path: path.clone(), attributes, only_last };
+                match self.client.create_directory(ctx, request.clone()).await {
+                    Err(Error { code: ErrorCode::BucketNotFound | ErrorCode::VolumeNotFound, .. }) if !only_last => {
+                        Box::pin(self.make_directory(ctx, &Place::In(bucket.clone(), Bytes::new()), mode, false))
+                            .await?;
+                        self.client.create_directory(ctx, request).await.map(drop)
+                    }
+                    made => made.map(drop),
+                }
             }
         }
     }
