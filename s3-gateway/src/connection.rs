@@ -128,6 +128,12 @@ async fn begin<B: Backend>(
 
 /// As many bytes as tell whether the client speaks HTTP/2 without having been asked.
 async fn first_bytes(read: &mut OwnedReadHalf) -> io::Result<Vec<u8>> {
+    // Mostly a look tells. A head that reaches hyper in two parts doubles its buffer for good: 8 KiB a connection.
+    let mut seen = [0; 4];
+    let count = read.peek(&mut seen).await?;
+    if !http2::PREFACE.starts_with(&seen[..count]) {
+        return Ok(Vec::new());
+    }
     let mut first = Vec::with_capacity(http2::PREFACE.len());
     while first.len() < http2::PREFACE.len() && http2::PREFACE.starts_with(&first) {
         if read.read_buf(&mut first).await? == 0 {
