@@ -9,7 +9,6 @@
 //! cluster's business. Where a block's bytes are stands in its token (`ticket.rs`), so that every gateway can serve it.
 
 mod auth;
-mod checksum;
 mod config;
 mod data;
 mod error;

@@ -6,10 +6,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use ozone_client::fs::Creation;
+use ozone_client::fs::checksum::FileChecksum;
 use ozone_client::fs::path::Place;
 
 use super::Tree;
 use super::list::each;
+use crate::render;
 use crate::sh::file::{Sink, Target, read_ahead};
 
 /// How files are made here.
@@ -118,6 +120,17 @@ pub async fn show(tree: &Tree, path: &str, last: Option<u64>) -> Result<()> {
     let length = tree.fs.status(&tree.context(), &place).await?.length;
     let skip = last.map_or(0, |last| length.saturating_sub(last));
     pour(tree, &place, skip, io::stdout()).await.with_context(|| format!("`{path}`"))?;
+    Ok(())
+}
+
+/// Writes a line for each file: its path, the name of its checksum, and that.
+pub async fn checksum(tree: &Tree, paths: &[String]) -> Result<()> {
+    for path in paths {
+        let shown = || format!("`{path}`");
+        let (status, reader) = tree.fs.open(&tree.context(), &tree.find(path)?, 0, None).await.with_context(shown)?;
+        let sum = FileChecksum::read(&status, reader).await.with_context(shown)?;
+        writeln!(io::stdout(), "{}\t{}\t{}", render::name(path.as_bytes()), sum.algorithm, hex::encode(&sum.bytes))?;
+    }
     Ok(())
 }
 

@@ -4,6 +4,7 @@
 
 mod bytes;
 mod list;
+mod trash;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -93,6 +94,12 @@ enum Command {
         /// Which
         path: String,
     },
+    /// Reads files and prints the checksums that HDFS has for the same bytes and block size
+    Checksum {
+        /// Which
+        #[arg(required = true)]
+        paths: Vec<String>,
+    },
     /// Copies files within the cluster
     Cp {
         /// In the place of files that are there
@@ -122,6 +129,15 @@ enum Command {
         /// Which
         #[arg(required = true)]
         paths: Vec<String>,
+    },
+    /// Makes a checkpoint of your trash in every bucket, which the cluster deletes after `om.trash_interval`
+    Expunge {
+        /// Delete all that is in your trash now, for good
+        #[arg(long)]
+        immediate: bool,
+        /// Only in this volume or bucket
+        #[arg(long = "fs", value_name = "PATH", default_value = "/")]
+        scope: String,
     },
     /// Deletes empty directories
     Rmdir {
@@ -207,6 +223,8 @@ pub fn words(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
     for argument in &mut arguments[3..] {
         match argument.to_str() {
             Some("-skipTrash") => *argument = "--skipTrash".into(),
+            Some("-immediate") => *argument = "--immediate".into(),
+            Some("-fs") => *argument = "--fs".into(),
             // `-h` is the help's here.
             Some("-h") => *argument = "-H".into(),
             _ => {}
@@ -219,6 +237,8 @@ pub fn words(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
 struct Tree {
     at: Connection,
     fs: FileSystem,
+    /// Who asks.
+    user: String,
 }
 
 impl Tree {
@@ -305,9 +325,10 @@ impl Fs {
     /// Runs the command.
     pub fn run(self) -> Result<ExitCode> {
         let Self { command, cluster } = self;
+        let user = cluster.user();
         cluster.run(Needs::Om, None, async |at| {
             let fs = FileSystem::new(at.client.clone(), Root::Volumes);
-            command.run(&Tree { at, fs }).await
+            command.run(&Tree { at, fs, user }).await
         })
     }
 }
@@ -345,6 +366,7 @@ impl Command {
                 }
             }
             Self::Tail { path } => bytes::show(tree, &path, Some(1024)).await?,
+            Self::Checksum { paths } => bytes::checksum(tree, &paths).await?,
             Self::Cp { force, paths } => {
                 let (from, to) = split_last(&paths);
                 bytes::copy(tree, from, to, force).await?;
@@ -362,6 +384,7 @@ impl Command {
                     tree.remove(path, recursive, force, skip_trash).await?;
                 }
             }
+            Self::Expunge { immediate, scope } => trash::expunge(tree, &tree.user, &scope, immediate).await?,
             Self::Rmdir { paths } => {
                 for path in &paths {
                     let place = tree.find(path)?;
@@ -418,6 +441,7 @@ mod tests {
         for (line, expected) in [
             ("ozone fs -ls -h /v/b", "ozone fs ls -H /v/b"),
             ("ozone fs -rm -r -skipTrash /v", "ozone fs rm -r --skipTrash /v"),
+            ("ozone fs -expunge -immediate -fs /v", "ozone fs expunge --immediate --fs /v"),
             ("ozone fs ls /v", "ozone fs ls /v"),
             ("ozone fs --help", "ozone fs --help"),
             ("ozone sh -h", "ozone sh -h"),

@@ -6,6 +6,7 @@
 
 pub mod acl;
 mod buckets;
+pub mod checksum;
 pub mod path;
 pub mod status;
 mod write;

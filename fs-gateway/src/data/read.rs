@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use ozone_client::KeyReader;
+use ozone_client::fs::checksum::{BYTES_PER_CRC, BlockChecksum};
 use ozone_client::memory::Reservation;
 use ozone_client::proto::om::v1::{KeyFound, LookupKey};
 use ozone_common::Error;
 
 use super::packet::{self, CHECKSUM, CRC32C};
 use super::{Next, SUCCESS, Wire};
-use crate::checksum::{BYTES_PER_CRC, BlockChecksum};
 use crate::gateway::{Gateway, STREAM};
 use crate::hadoop::{
     BaseHeader, BlockChecksumOptions, BlockOpResponse, ClientReadStatus, OpBlockChecksum, OpBlockChecksumResponse,

@@ -9,6 +9,7 @@ use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use ozone_client::fs::Creation;
+use ozone_client::fs::checksum::FileChecksum;
 use ozone_client::fs::status::FileStatus;
 use ozone_client::memory::Reservation;
 use ozone_client::{FileWriter, KeyReader};
@@ -17,7 +18,6 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::{Asked, Reply};
-use crate::checksum::{self, BYTES_PER_CRC, BlockChecksum};
 use crate::error::{Answer, Exception, Fault};
 use crate::gateway::STREAM;
 
@@ -132,29 +132,9 @@ async fn pour(mut writer: FileWriter, asked: Asked, _memory: Reservation) -> Ans
 /// As the clients of HDFS compute it of blocks: comparable with that of a copy there.
 pub(super) async fn file_checksum(asked: Asked) -> Answer<Reply> {
     let _memory = asked.call.gateway.memory.reserve(STREAM).await?;
-    let (status, mut reader) = asked.reader(0, None).await?;
-    let (mut blocks, mut sum, mut room) = (Vec::new(), BlockChecksum::default(), status.block_size);
-    while let Some(reader) = &mut reader
-        && let Some(mut bytes) = reader.next().await?
-    {
-        while !bytes.is_empty() {
-            let taken = bytes.split_to(bytes.len().min(usize::try_from(room).unwrap_or(usize::MAX)));
-            sum.update(&taken);
-            room -= taken.len() as u64;
-            if room == 0 {
-                blocks.push(std::mem::take(&mut sum).finish());
-                room = status.block_size;
-            }
-        }
-    }
-    if room < status.block_size {
-        blocks.push(sum.finish());
-    }
-    let (algorithm, md5) = checksum::of_file(&blocks);
-    let per_block = if blocks.len() > 1 { blocks[0].count } else { 0 };
-    // As Java writes the object: bytes of a CRC, CRCs of a block, the MD5.
-    let whole = [&(BYTES_PER_CRC as u32).to_be_bytes()[..], &per_block.to_be_bytes(), &md5].concat();
+    let (status, reader) = asked.reader(0, None).await?;
+    let FileChecksum { algorithm, bytes } = FileChecksum::read(&status, reader).await?;
     Ok(Reply::Json(
-        json!({ "FileChecksum": { "algorithm": algorithm, "bytes": hex::encode(&whole), "length": whole.len() } }),
+        json!({ "FileChecksum": { "algorithm": algorithm, "bytes": hex::encode(&bytes), "length": bytes.len() } }),
     ))
 }

@@ -1,4 +1,4 @@
-//! Files that are written to while others read them, and the trash.
+//! Files that are written to while others read them, their checksums, and the trash.
 
 use ozone_integration_tests::{Cluster, Options, eventually, run};
 use serde_json::Value;
@@ -56,4 +56,45 @@ fn what_is_deleted_is_in_the_trash_for_a_while() {
     let listed = ok("sh key list /vol1/files");
     assert!(listed.contains(".Trash/alice/Current/a/two") && !listed.contains("/b"), "{listed}");
     eventually("the trash is emptied", || (!ok("sh key list /vol1/files").contains("two")).then_some(()));
+}
+
+#[test]
+fn fs_prints_checksums_and_expunges_only_the_callers_trash() {
+    let cluster = Cluster::start(Options { set: vec!["om.trash_interval=1h".into()], ..Options::default() });
+    let ok = |line: &str| run(&mut cluster.ozone(&line.split(' ').collect::<Vec<_>>()));
+    let code = |line: &str| cluster.ozone(&line.split(' ').collect::<Vec<_>>()).output().unwrap().status.code();
+    ok("admin safemode wait");
+    ok("fs -mkdir -p /vol1/one /vol1/two");
+    ok("fs -touchz /vol1/one/a /vol1/one/b /vol1/one/c /vol1/two/a");
+    let local = cluster.scratch().join("word");
+    std::io::Write::write_all(&mut std::fs::File::create(&local).unwrap(), b"world\n").unwrap();
+    run(cluster.ozone(&["fs", "-put"]).arg(&local).arg("/vol1/one"));
+    assert_eq!(
+        ok("fs -checksum /vol1/one/word /vol1/one/a"),
+        "/vol1/one/word\tMD5-of-0MD5-of-512CRC32C\t000002000000000000000000a74dcf6d5ba98e50ae0182c9d5d886fe\n\
+         /vol1/one/a\tMD5-of-0MD5-of-0CRC32\t00000000000000000000000070bc8f4b72a86921468bf8e8441dce51\n"
+    );
+    assert_eq!(code("fs -checksum /vol1/one"), Some(1));
+    assert_eq!(code("fs -checksum /vol1/one/none"), Some(3));
+
+    ok("sh bucket create /vol1/flat -l OBJECT_STORE");
+    ok("sh key put /vol1/flat/.Trash/alice/Current/key Cargo.toml");
+    ok("fs -rm /vol1/one/c --as alice2");
+    ok("fs -rm /vol1/one/a /vol1/two/a --as alice");
+    ok("fs -expunge --as alice");
+    ok("fs -rm /vol1/one/b --as alice");
+    ok("fs -expunge --as alice");
+    let listed = ok("fs -ls -R /vol1/one/.Trash/alice");
+    assert!(listed.contains("/a\n") && listed.contains("/b\n") && !listed.contains("Current"), "{listed}");
+    for wrong in ["--as ..", "--as alice2/Current", "--as alice -fs /vol1/one/word"] {
+        assert_eq!(code(&format!("fs -expunge -immediate {wrong}")), Some(2), "{wrong}");
+    }
+    let has_trash = |bucket: &str| code(&format!("fs -test -e /vol1/{bucket}/.Trash/alice")) == Some(0);
+    ok("fs -expunge -immediate -fs /vol1/one --as alice");
+    assert_eq!((has_trash("one"), has_trash("two")), (false, true));
+    ok("fs -expunge -immediate --as alice");
+    assert!(!has_trash("two"));
+    for kept in ["one/word", "one/.Trash/alice2/Current/c", "flat/.Trash/alice/Current/key"] {
+        ok(&format!("sh key info /vol1/{kept}"));
+    }
 }

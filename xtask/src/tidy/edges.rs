@@ -14,7 +14,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("ozone-om", &["ozone-common", "ozone-proto", "ozone-rpc", "ozone-consensus", "ozone-kvstore", "ozone-iam"]),
     ("ozone-scm", ROLE),
     ("ozone-datanode", &["ozone-common", "ozone-ec", "ozone-proto", "ozone-rpc", "ozone-consensus", "ozone-kvstore"]),
-    ("ozone-client", &["ozone-common", "ozone-ec", "ozone-proto", "ozone-rpc"]),
+    ("ozone-client", &["ozone-common", "ozone-ec", "ozone-md5", "ozone-proto", "ozone-rpc"]),
     ("ozone-ec", &["ozone-common"]),
     ("ozone-md5", &[]),
     ("ozone-iam", &["ozone-common"]),

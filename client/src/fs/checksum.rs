@@ -1,0 +1,155 @@
+//! Checksums by which clients of HDFS compare files, computed as a datanode would have them: CRC32C of each 512 bytes, and of these one MD5 a block or one CRC of all.
+
+use ozone_common::Error;
+use ozone_common::checksum::{crc32c, crc32c_combine};
+use ozone_md5::{Context, md5};
+
+use super::status::FileStatus;
+use crate::read::KeyReader;
+
+/// Bytes of a checksum, as HDFS's clients write them unless told otherwise.
+pub const BYTES_PER_CRC: usize = 512;
+
+/// Of one block.
+#[derive(Default)]
+pub struct BlockChecksum {
+    /// Bytes that fill no stretch yet.
+    rest: Vec<u8>,
+    crcs: Context,
+    count: u64,
+    whole: u32,
+}
+
+/// What became of it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Finished {
+    /// MD5 of all CRCs, each in four bytes, the highest first.
+    pub md5: [u8; 16],
+    /// How many there are.
+    pub count: u64,
+    /// CRC32C of all bytes.
+    pub crc32c: u32,
+}
+
+impl BlockChecksum {
+    /// Takes the next bytes.
+    pub fn update(&mut self, mut bytes: &[u8]) {
+        if !self.rest.is_empty() {
+            let (first, others) = bytes.split_at(bytes.len().min(BYTES_PER_CRC - self.rest.len()));
+            self.rest.extend_from_slice(first);
+            bytes = others;
+            if self.rest.len() == BYTES_PER_CRC {
+                let full = std::mem::take(&mut self.rest);
+                self.add(&full);
+            }
+        }
+        let mut stretches = bytes.chunks_exact(BYTES_PER_CRC);
+        stretches.by_ref().for_each(|stretch| self.add(stretch));
+        self.rest.extend_from_slice(stretches.remainder());
+    }
+
+    fn add(&mut self, stretch: &[u8]) {
+        let crc = crc32c(stretch);
+        self.crcs.update(&crc.to_be_bytes());
+        self.count += 1;
+        self.whole = crc32c_combine(self.whole, crc, stretch.len() as u64);
+    }
+
+    /// After the last byte.
+    pub fn finish(mut self) -> Finished {
+        let rest = std::mem::take(&mut self.rest);
+        if !rest.is_empty() {
+            self.add(&rest);
+        }
+        Finished { md5: self.crcs.finish(), count: self.count, crc32c: self.whole }
+    }
+}
+
+/// Of a whole file: Hadoop's `MD5MD5CRC32FileChecksum`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FileChecksum {
+    /// Its name. `MD5-of-0…` is that of a file of at most one block.
+    pub algorithm: String,
+    /// As Java writes the object: bytes of a CRC, CRCs of a block, the MD5.
+    pub bytes: Vec<u8>,
+}
+
+impl FileChecksum {
+    /// Reads a file to its end, as [`super::FileSystem::open`] gave it from its first byte on.
+    ///
+    /// # Errors
+    /// Those of reading.
+    pub async fn read(status: &FileStatus, mut reader: Option<KeyReader>) -> Result<Self, Error> {
+        let (mut blocks, mut sum, mut room) = (Vec::new(), BlockChecksum::default(), status.block_size);
+        while let Some(reader) = &mut reader
+            && let Some(mut bytes) = reader.next().await?
+        {
+            while !bytes.is_empty() {
+                let taken = bytes.split_to(bytes.len().min(usize::try_from(room).unwrap_or(usize::MAX)));
+                sum.update(&taken);
+                room -= taken.len() as u64;
+                if room == 0 {
+                    blocks.push(std::mem::take(&mut sum).finish());
+                    room = status.block_size;
+                }
+            }
+        }
+        if room < status.block_size {
+            blocks.push(sum.finish());
+        }
+        Ok(Self::of_blocks(&blocks))
+    }
+
+    /// As Hadoop's `FileChecksumHelper` has it.
+    fn of_blocks(blocks: &[Finished]) -> Self {
+        let per_block = if blocks.len() > 1 { blocks[0].count } else { 0 };
+        let (per_crc, crc) = if blocks.is_empty() { (0_u32, "CRC32") } else { (BYTES_PER_CRC as u32, "CRC32C") };
+        let mut all: Vec<u8> = blocks.iter().flat_map(|block| block.md5).collect();
+        // Hadoop digests its whole buffer, used or not, which begins with 32 bytes and doubles.
+        all.resize(all.len().next_power_of_two().max(32), 0);
+        Self {
+            algorithm: format!("MD5-of-{per_block}MD5-of-{per_crc}{crc}"),
+            bytes: [&per_crc.to_be_bytes()[..], &per_block.to_be_bytes(), &md5(&all)].concat(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn digests_of_blocks_are_padded_as_by_hadoop() {
+        for (length, algorithm, digest) in [
+            (0, "MD5-of-0MD5-of-0CRC32", 0x70bc8f4b72a86921468bf8e8441dce51_u128),
+            (1024, "MD5-of-0MD5-of-512CRC32C", 0x481cad00f02e1353f5d7991b24312f1d),
+            (2048, "MD5-of-2MD5-of-512CRC32C", 0x64350a2aa272178605db81af824f75a5),
+            (2049, "MD5-of-2MD5-of-512CRC32C", 0xc09de526e5a28dfef5184cc29e3ed241),
+        ] {
+            let block = |bytes: &[u8]| {
+                let mut sum = BlockChecksum::default();
+                sum.update(bytes);
+                sum.finish()
+            };
+            let blocks: Vec<Finished> = vec![b'x'; length].chunks(1024).map(block).collect();
+            let sum = FileChecksum::of_blocks(&blocks);
+            assert_eq!(sum.algorithm, algorithm);
+            assert_eq!(sum.bytes[12..], digest.to_be_bytes(), "{length}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn it_is_the_same_however_the_bytes_come(bytes in proptest::collection::vec(any::<u8>(), 0..3000), cuts in proptest::collection::vec(0..3000_usize, 0..6)) {
+            let mut cuts: Vec<usize> = cuts.into_iter().map(|cut| cut.min(bytes.len())).chain([0, bytes.len()]).collect();
+            cuts.sort_unstable();
+            let mut checksum = BlockChecksum::default();
+            cuts.windows(2).for_each(|cut| checksum.update(&bytes[cut[0]..cut[1]]));
+            let crcs: Vec<u8> = bytes.chunks(BYTES_PER_CRC).flat_map(|stretch| crc32c(stretch).to_be_bytes()).collect();
+            let expected = Finished { md5: md5(&crcs), count: crcs.len() as u64 / 4, crc32c: crc32c(&bytes) };
+            prop_assert_eq!(checksum.finish(), expected);
+        }
+    }
+}
