@@ -115,6 +115,7 @@ impl Bucket {
             delimiter: delimiter.into(),
             start_after,
             limit: PAGE as u32,
+            brief: false,
         };
         self.client.list_keys(&self.context(), request).await.map_err(in_store)
     }

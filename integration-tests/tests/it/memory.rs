@@ -43,7 +43,7 @@ fn a_large_object_takes_little_of_a_gateways_memory() {
 /// Connections that idle,
 const IDLE: usize = 10_000;
 /// and what a gateway may hold with them, KiB. The goal of 300 MiB is for release builds; what tests run keeps more for each.
-const IDLE_MAX_KIB: u64 = 400 << 10;
+const IDLE_MAX_KIB: u64 = 330 << 10;
 
 #[test]
 fn ten_thousand_idle_connections_take_little_of_a_gateways_memory() {

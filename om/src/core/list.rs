@@ -16,7 +16,7 @@ use ozone_proto::om::v1 as om;
 use super::Stop;
 use super::command::Address;
 use super::multipart::no_upload;
-use super::read::{bucket_info, inline_max, key_info, part_info, volume_info};
+use super::read::{brief_key_info, bucket_info, inline_max, key_info, part_info, volume_info};
 use super::tx::{find_bucket, no_volume};
 use super::walk::Walk;
 use super::{quota, snapshot};
@@ -26,6 +26,9 @@ use crate::tables::part::{self, PartRow};
 use crate::tables::upload::{self, UploadId, UploadRow};
 use crate::tables::volume::{self, VolumeRow};
 use crate::tables::{decode, usage};
+
+/// A page of more keys will likely be full, and gets its room at once.
+const FEW: usize = 32;
 
 /// LIMIT: entries of a page.
 pub(crate) fn page_limit(asked: u32) -> usize {
@@ -185,7 +188,13 @@ pub(crate) fn keys(view: &dyn Read, address: &Address, request: &om::ListKeys) -
         match common {
             None => {
                 page.last = whole(name);
-                page.keys.push(key_info(page.last.clone(), &row, &bucket, false));
+                if page.keys.len() == FEW {
+                    page.keys.reserve_exact(limit - FEW);
+                }
+                page.keys.push(match request.brief {
+                    true => brief_key_info(page.last.clone(), row, &bucket),
+                    false => key_info(page.last.clone(), &row, &bucket, false),
+                });
             }
             Some(common) => {
                 let next = prefix_end(&common);

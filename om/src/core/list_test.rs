@@ -66,7 +66,7 @@ proptest! {
             let (want, truncated) = model_page(&keys, &prefix, &delimiter, &start, limit);
             let request = om::ListKeys {
                 prefix: prefix.clone().into(), delimiter: delimiter.clone().into(), start_after: start.clone().into(),
-                limit: limit as u32, bucket: None,
+                limit: limit as u32, bucket: None, brief: false,
             };
             let page = list::keys(&view, &address(&at), &request).unwrap();
             let mut got: Vec<(bool, Vec<u8>)> = page.keys.iter().map(|info| (false, info.key.to_vec()))

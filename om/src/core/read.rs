@@ -307,6 +307,20 @@ pub(crate) fn key_info(name: Bytes, row: &KeyRow, bucket: &BucketRow, with_user:
     }
 }
 
+/// What S3 lists of a key. The rest would be a good part of what a page costs, on either side.
+pub(crate) fn brief_key_info(name: Bytes, mut row: KeyRow, bucket: &BucketRow) -> om::KeyInfo {
+    row.content_type = 0;
+    om::KeyInfo {
+        key: name,
+        length: row.own_length(),
+        generation: row.written(),
+        modified_ms: row.modified_ms,
+        meta: Some(row.object_meta(false)),
+        owner: if row.owner.is_empty() { bucket.owner.clone() } else { row.owner },
+        ..om::KeyInfo::default()
+    }
+}
+
 /// A part as the wire has it.
 pub(crate) fn part_info(number: u16, row: &PartRow) -> om::PartInfo {
     om::PartInfo {

@@ -490,6 +490,7 @@ impl Test {
                     start_after: after.clone().into(),
                     limit: limit as u32,
                     bucket: None,
+                    brief: false,
                 };
                 let page = list::keys(store, &address, &request).unwrap();
                 let keys = page.keys.iter().map(|info| (false, info.key.to_vec()));

@@ -125,8 +125,8 @@ impl<L: Log> Om<L> {
 
     pub(super) async fn list_keys(&self, request: om::ListKeys) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket.clone())?;
-        let page = self.read_many(move |view| list::keys(view, &address, &request)).await?;
-        Ok(reply(Op::Keys(page)))
+        // Encoded where it was made: that takes too long for a thread of the runtime.
+        self.read_many(move |view| Ok(reply(Op::Keys(list::keys(view, &address, &request)?)))).await
     }
 
     pub(super) async fn list_versions(&self, request: om::ListVersions) -> Result<Bytes, Error> {

@@ -501,7 +501,10 @@ pub fn replication_number(replication: Replication) -> u32 {
 
 /// The `Replication` of a row's number.
 pub fn replication_of(number: u32) -> Replication {
-    Replication::from_number(number).unwrap_or_default()
+    match number {
+        0 => Replication::THREE,
+        other => Replication::from_number(other).unwrap_or_default(),
+    }
 }
 
 /// The key of an object.

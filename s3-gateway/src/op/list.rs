@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use ozone_client::proto::om::v1 as om;
 use ozone_common::Error;
+use ozone_common::time::Utc;
 use ring::hmac;
 use tokio::task::spawn_blocking;
 
@@ -17,7 +18,6 @@ use crate::gateway::Gateway;
 use crate::object_meta::class_of;
 use crate::response::Response;
 use crate::route::Query;
-use crate::time::iso_8601;
 use crate::xml::{Writer, document};
 
 /// Keys of a page that is written where it is; larger ones take long enough to be written on a thread that may block.
@@ -100,6 +100,7 @@ impl ListParams {
             delimiter: Bytes::copy_from_slice(self.delimiter.as_deref().unwrap_or_default().as_bytes()),
             start_after,
             limit: self.limit,
+            brief: true,
         })
     }
 
@@ -163,8 +164,8 @@ impl ListParams {
 
 /// What listings tell of an object besides its name.
 pub(super) fn write_facts(out: &mut Writer, key: &om::KeyInfo, owner: bool) {
-    out.value("LastModified", iso_8601(key.modified_ms));
-    out.text("ETag", &ETag::of(key).quoted());
+    out.value("LastModified", Utc::from_ms(key.modified_ms));
+    out.value("ETag", format_args!("&quot;{}&quot;", ETag::of(key)));
     let sum = key.meta.as_ref().and_then(|meta| meta.checksum.as_ref());
     if let Some((sum, algorithm)) = sum.and_then(|sum| Some((sum, Algorithm::from_number(sum.algorithm)?))) {
         out.value("ChecksumAlgorithm", algorithm.name());

@@ -440,7 +440,8 @@ impl Backend for Twin {
 
     async fn list_versions(&self, ctx: &CallContext, request: om::ListVersions) -> Result<om::VersionList, Error> {
         let om::ListVersions { bucket, prefix, delimiter, key_marker: start_after, limit, .. } = request;
-        let page = self.list_keys(ctx, om::ListKeys { bucket, prefix, delimiter, start_after, limit }).await?;
+        let page =
+            self.list_keys(ctx, om::ListKeys { bucket, prefix, delimiter, start_after, limit, brief: false }).await?;
         Ok(om::VersionList {
             versions: page.keys.into_iter().map(|info| om::VersionInfo { info: Some(info), latest: true }).collect(),
             common_prefixes: page.common_prefixes,
