@@ -24,6 +24,7 @@ use crate::inodes::Inodes;
 use crate::recent::Recent;
 use crate::ticket::Ticket;
 use crate::topology::Topology;
+use crate::webhdfs::Announced;
 
 /// What a stream of bytes takes at most, in either direction: what `ozone_client` keeps on its way, with the usual tuning.
 pub(crate) const STREAM: u64 = 8 << 20;
@@ -90,6 +91,8 @@ pub(crate) struct Gateway {
     pub closed: Recent<u64, ()>,
     /// Where files' bytes are, so that reads of an open stream need not ask.
     located: Recent<Named, Arc<KeyFound>>,
+    /// Files that clients of WebHDFS are about to create.
+    pub announced: Announced,
     /// Files that were described lately.
     pub inodes: Inodes,
     /// To calls that must not be made twice: a client that lost its connection repeats them, maybe before the first came to its end.
@@ -125,6 +128,7 @@ impl Gateway {
             open: Recent::new(FILES_MAX),
             closed: Recent::new(FILES_MAX),
             located: Recent::new(LOCATED_MAX),
+            announced: Announced::new(),
             inodes: Inodes::new(),
             answers: Recent::new(ANSWERS_MAX),
             is_read_only: AtomicBool::new(false),

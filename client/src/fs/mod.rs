@@ -435,7 +435,10 @@ impl FileSystem {
             ..om::LookupKey::default()
         };
         match self.client.lookup_key(ctx, request).await {
-            Err(error) if error.code == ErrorCode::KeyNotFound && self.look(ctx, place).await?.is_some() => {
+            Err(error)
+                if error.code == ErrorCode::KeyNotFound
+                    && self.look(ctx, place).await?.is_some_and(|it| it.is_directory) =>
+            {
                 Err(not_a_file())
             }
             found => found,

@@ -88,7 +88,9 @@ async fn next(body: &mut Incoming, stall: Duration) -> Answer<Option<Bytes>> {
 
 /// The file is there from its first byte on, as clients expect it; what is missing where they give up half-way is theirs to know.
 pub(super) async fn create(asked: Asked) -> Answer<Reply> {
+    let name = (asked.call.user.clone(), asked.path.clone());
     if !asked.parameters.flag("data")? {
+        asked.call.gateway.announced.begin(name);
         return asked.sent_to("&data=true");
     }
     let parameters = &asked.parameters;
@@ -104,6 +106,7 @@ pub(super) async fn create(asked: Asked) -> Answer<Reply> {
     // ORDER: before the file that is there is gone.
     let memory = asked.call.gateway.memory.reserve(STREAM).await?;
     let writer = asked.call.fs.create(&asked.call.ctx, &place, creation).await;
+    asked.call.gateway.announced.end(&name);
     pour(writer.map_err(|error| Fault::at(error, &asked.path))?, asked, memory).await?;
     Ok(Reply::Created)
 }

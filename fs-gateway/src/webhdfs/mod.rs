@@ -3,6 +3,7 @@
 //! One server is name node, datanode and HttpFS in one. It gives bytes at once where they are asked for; where a client brings some it is sent to the same address with
 //! `data=true` first, as HttpFS has it, since it may keep them back until it knows where they go. What an operation does is what ClientProtocol's does (`namenode/`).
 
+mod announced;
 mod body;
 mod delegation;
 mod json;
@@ -28,6 +29,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::announced::Announced;
 use self::body::FileBody;
 #[cfg(test)]
 pub(crate) use self::operation::OPERATIONS;
@@ -160,6 +162,9 @@ async fn perform(gateway: Arc<Gateway>, ends: Ends, request: Request<Incoming>) 
     let (ctx, fs) = (gateway.context(&user), gateway.fs.clone());
     let call = Call { ctx, user, proof, ends, id: 0, fs, gateway };
     call.gateway.make_root(&call.ctx).await?;
+    if head.method == Method::GET {
+        call.gateway.announced.wait(&(call.user.clone(), path.clone())).await;
+    }
     let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let url = format!("http://{host}{}", head.uri);
     known(Asked { call, path, parameters, url, body }).await
