@@ -1,6 +1,6 @@
 //! Reads all closed replicas of a disk volume, slowly, again and again: what nobody reads rots unseen, and copies help only while others are sound.
 //!
-//! In two rounds that go side by side, each with half of the bandwidth while the other has something to do:
+//! In two rounds that go side by side, each with half of the time while the other has something to do:
 //! - **metadata**, every few hours: the manifest, and whether each block's record is where the index says, and what it says;
 //! - **data**, every few days: all of their bytes.
 //!
@@ -63,7 +63,9 @@ struct Round {
     checker: Checker,
     turn: Turn,
     saved: Duration,
-    /// Bytes read while the other had something to do, too.
+    /// The newest container when it began, or was taken up again. Later ones are read as they close, but keep no round waiting that is due.
+    last: u64,
+    /// Bytes read while the other had something to do, too; or what could have been read in that time, where the disk was slower.
     read: u64,
 }
 
@@ -85,6 +87,7 @@ impl Scanner {
             checker: Checker::new(depth),
             turn: Turn::load(&volume, file),
             saved: Duration::ZERO,
+            last: newest(&shared),
             read: 0,
         };
         let metadata = round(Depth::Header, "scanned-metadata", options.metadata_scan_interval_ms);
@@ -125,6 +128,11 @@ impl Scanner {
     }
 }
 
+/// The highest id of a container here.
+fn newest(shared: &Shared) -> u64 {
+    shared.all().iter().map(|replica| replica.id.get()).max().unwrap_or(0)
+}
+
 impl Round {
     fn step(&mut self, shared: &Shared, volume: &DiskVolume, pace: &mut Pace) -> Result<bool, Error> {
         let is_next = |replica: &Arc<Replica>| {
@@ -133,10 +141,19 @@ impl Round {
             closed && replica.volume == volume.number && replica.id.get() > self.turn.done
         };
         let now_ms = shared.clock.now_ms();
-        let next = match shared.all().into_iter().find(is_next) {
-            Some(replica) => self.read(shared, volume, pace, &replica)?.then_some(replica.id.get()),
-            None if now_ms.saturating_sub(self.turn.begun_ms) >= self.interval_ms => {
-                self.turn.begun_ms = now_ms;
+        let is_due = now_ms.saturating_sub(self.turn.begun_ms) >= self.interval_ms;
+        let next = match shared.all().into_iter().find(is_next).filter(|next| !is_due || next.id.get() <= self.last) {
+            Some(replica) => {
+                let (began, before) = (shared.clock.boot(), self.read);
+                let is_whole = self.read(shared, volume, pace, &replica)?;
+                // Headers are few bytes and many seeks: by bytes alone they would take all of the time.
+                let seconds = shared.clock.boot().saturating_sub(began).as_secs_f64();
+                self.read =
+                    self.read.max(before.saturating_add((seconds * shared.options.scan_bandwidth as f64) as u64));
+                is_whole.then_some(replica.id.get())
+            }
+            None if is_due => {
+                (self.turn.begun_ms, self.last) = (now_ms, newest(shared));
                 Some(0)
             }
             None => None,
@@ -164,7 +181,7 @@ impl Round {
         let source = Source { volume, replica };
         let read = &mut self.read;
         let mut pace = |bytes| {
-            *read += bytes;
+            *read = read.saturating_add(bytes);
             metrics::counter!("ozone_datanode_scanned_bytes_total").increment(bytes);
             pace.rest(shared, bytes)
         };
@@ -245,6 +262,23 @@ mod tests {
         };
         (1..=24).filter(|local| !(3..11).contains(local)).all(is_readable)
             && world.read(block(1, 25), 1, 2 << 16).is_ok()
+    }
+
+    #[test]
+    fn old_replicas_are_read_again_however_fast_new_ones_close() {
+        let mut world = filled(1);
+        let shared = world.store().shared().clone();
+        let mut scanner = Scanner::new(shared.clone(), shared.volumes().next().unwrap().clone());
+        while scanner.step().unwrap() {}
+        world.clock.advance(shared.options.scan_interval_ms);
+        let due_ms = shared.clock.now_ms();
+        for container in 2..30 {
+            world.put(block(container, 1), &content(block(container, 1), 100)).unwrap();
+            world.close(container, 1).unwrap();
+            world.settle();
+            scanner.step().unwrap();
+        }
+        assert!(scanner.rounds.iter().all(|round| round.turn.begun_ms >= due_ms && round.turn.done >= 1));
     }
 
     #[test]
