@@ -146,6 +146,8 @@ impl FileSystem {
         let mut writer = self.append(ctx, place).await?;
         let before = writer.length();
         if length > before {
+            // Not left to the drop: whoever hears the refusal may take the file at once.
+            writer.close().await?;
             let text =
                 format!("Cannot truncate to a larger file size. Current size: {before}, truncate size: {length}");
             return Err(Error::invalid(text));

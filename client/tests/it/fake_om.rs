@@ -47,6 +47,8 @@ pub struct OmState {
     pub shards: u64,
     /// Who asked to open a file.
     pub holders: Vec<String>,
+    /// How often one was closed.
+    pub closed: usize,
 }
 
 pub struct FakeOm {
@@ -225,6 +227,11 @@ impl FakeOm {
                 self.state.lock().holders.push(request.holder);
                 Ok(om_response::Op::FileOpened(FileOpened { info: Some(KeyInfo::default()), inline: Bytes::new() }))
             }
+            om_request::Op::SyncFile(request) => {
+                self.state.lock().closed += usize::from(request.close);
+                Ok(om_response::Op::KeyCommitted(Default::default()))
+            }
+            om_request::Op::InfoBucket(_) => Ok(om_response::Op::Bucket(crate::cluster::bucket(0))),
             om_request::Op::DeleteBucket(_) => match self.state.lock().refusals.pop() {
                 Some(code) => Err(Error::new(code, "scripted")),
                 None => Ok(om_response::Op::Empty(Empty {})),

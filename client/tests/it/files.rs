@@ -36,3 +36,11 @@ async fn writers_do_not_share_a_lease_holder() {
     let state = cluster.om.state.lock();
     assert_ne!(state.holders[0], state.holders[1]);
 }
+
+#[tokio::test]
+async fn a_file_is_closed_by_the_time_its_truncate_is_refused() {
+    let cluster = Cluster::start(3, tuning()).await;
+    let fs = FileSystem::new(cluster.client.clone(), Root::Volumes);
+    let refusal = fs.truncate(&ctx(5_000), &fs.find("/vol/bucket/empty").unwrap(), 1).await.unwrap_err();
+    assert_eq!((refusal.code, cluster.om.state.lock().closed), (ErrorCode::InvalidArgument, 1));
+}
