@@ -226,7 +226,8 @@ fn describe(status: &FileStatus) -> hadoop::FileStatus {
         block_replication: Some(status.replication),
         blocksize: Some(status.block_size),
         file_id: Some(status.content),
-        children_num: Some(0),
+        // Entries are counted at any depth only; 0 would say that a directory is empty.
+        children_num: (!status.is_directory).then_some(0),
         flags: Some(if status.has_acl() { HAS_ACL } else { 0 }),
         ..hadoop::FileStatus::default()
     }
