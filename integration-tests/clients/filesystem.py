@@ -116,6 +116,24 @@ def nothing_is_left_of_what_is_deleted():
         assert "/gone" not in web.ls("/") and "hdfs/gone" not in s3.ls("hdfs")
 
 
+def names_that_hadoop_cannot_use_are_not_made():
+    put("/names/a", b"x")
+    for path in ("/names/10:00", "/names/a:b/c", "/.reserved", "/.reserved/x"):
+        refused(RuntimeError, put, path, b"x")
+        assert ask("PUT", path, "CREATE", data="true") == ask("PUT", path, "MKDIRS") == "InvalidPathException", path
+        assert ask("PUT", "/names/a", "RENAME", destination=path) == "InvalidPathException", path
+    s3.pipe_file("hdfs/names/10:00", b"y")
+    hdfs.rename("/names/10:00", "/.reserved/raw/names/10-00")
+    assert web.ls("/names") == ["/names/10-00", "/names/a"], "what S3 made can be mended"
+    assert ask("GET", "/names", "GETFILESTATUS")["FileStatus"]["childrenNum"] == -1
+
+
+def a_walk_stays_in_its_bucket():
+    s3.pipe_file("hdfs/.reserved/volumes/x", b"")
+    assert [path for path in web.find("/", withdirs=True) if path.startswith("/.reserved")] == ["/.reserved"]
+    assert hdfs.delete("/.reserved", True)
+
+
 def attributes_are_kept():
     put("/attributes", b"x", permission=0o640)
     hdfs.set_owner("/attributes", "bob", "dev")
@@ -238,6 +256,8 @@ for check in (
     names_change_as_a_whole,
     a_reader_follows_renames,
     nothing_is_left_of_what_is_deleted,
+    names_that_hadoop_cannot_use_are_not_made,
+    a_walk_stays_in_its_bucket,
     attributes_are_kept,
     what_a_killed_writer_synced_is_there,
     what_s3_uploaded_in_parts_can_be_appended_to,

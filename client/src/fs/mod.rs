@@ -38,7 +38,7 @@ pub struct FileSystem {
 /// A page of a directory.
 #[derive(Clone, Debug, Default)]
 pub struct Listing {
-    /// In the order of their names.
+    /// In the order of their names, where a directory's ends with `/`.
     pub entries: Vec<FileStatus>,
     /// Whether there is more behind the last.
     pub more: bool,
@@ -146,6 +146,7 @@ impl FileSystem {
                 };
                 Ok(Listing { entries: page.buckets.into_iter().map(entry).collect(), more: page.truncated })
             }
+            Place::In(..) if self.root.is_shadowed(place) => self.status(ctx, place).await.map(|_| Listing::default()),
             Place::In(bucket, path) => {
                 // Behind a directory's name comes what begins with that and a sign below `/`: it was listed before.
                 let mut start_after = after.to_vec();
@@ -210,7 +211,7 @@ impl FileSystem {
     /// directory as well.
     ///
     /// # Errors
-    /// `NotADirectory`: a file is there, or above it; `DirectoryNotFound`: none is above it.
+    /// `NotADirectory`: a file is there, or above it; `DirectoryNotFound`: none is above it; `InvalidPath`: a name with `:`, or `.reserved` at a bucket's top.
     pub async fn make_directory(
         &self,
         ctx: &CallContext,
@@ -218,6 +219,7 @@ impl FileSystem {
         mode: u32,
         only_last: bool,
     ) -> Result<(), Error> {
+        place.check_new()?;
         let there = |error: Error| match error.code {
             ErrorCode::VolumeAlreadyExists | ErrorCode::BucketAlreadyExists => Ok(()),
             _ => Err(error),
@@ -257,7 +259,8 @@ impl FileSystem {
     /// `call`, unless it is 0, names the request of somebody who may repeat it through another client: it succeeds again while the entry is where it put it.
     ///
     /// # Errors
-    /// `KeyNotFound`, `DirectoryNotFound`: no source, or no directory for the target; `KeyAlreadyExists`; `InvalidArgument`: into itself, or another bucket.
+    /// `KeyNotFound`, `DirectoryNotFound`: no source, or no directory for the target; `KeyAlreadyExists`; `InvalidArgument`: into itself, or another bucket;
+    /// `InvalidPath`: a target that [`FileSystem::make_directory`] refuses.
     pub async fn rename(
         &self,
         ctx: &CallContext,
@@ -266,6 +269,7 @@ impl FileSystem {
         replace: bool,
         call: u64,
     ) -> Result<(), Error> {
+        to.check_new()?;
         let (Place::In(bucket, from), Place::In(other, to)) = (from, to) else {
             return Err(Error::invalid("volumes and buckets cannot be renamed"));
         };

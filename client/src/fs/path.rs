@@ -6,6 +6,10 @@ use ozone_proto::om::v1::BucketAddress;
 
 /// Below this path everything is there as `/VOLUME/BUCKET/PATH`, whatever `/` leads to.
 pub const ALL_VOLUMES: &str = "/.reserved/volumes";
+/// Below this one HDFS has all of `/` again, undecrypted, for distcp. Nothing is decrypted here, so it is the same.
+const RAW: &str = "/.reserved/raw";
+/// The directory of both, which is in no bucket.
+const RESERVED: &[u8] = b".reserved";
 
 /// What a path names.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -41,6 +45,22 @@ impl Place {
             Self::In(bucket, path) if path.is_empty() => bucket.bucket.as_bytes(),
             Self::In(_, path) => path.rsplit(|byte| *byte == b'/').next().unwrap_or_default(),
         }
+    }
+
+    /// Refuses it as the place of something new where Hadoop's clients could not use that. What S3 put at such a place can still be read, renamed and deleted.
+    ///
+    /// # Errors
+    /// `InvalidPath`.
+    pub(super) fn check_new(&self) -> Result<(), Error> {
+        let Self::In(_, path) = self else { return Ok(()) };
+        let why = if path.contains(&b':') {
+            "Hadoop's clients cannot list a directory that has a name with `:`"
+        } else if path.split(|byte| *byte == b'/').next() == Some(RESERVED) {
+            "`.reserved` cannot be made at the top of a bucket"
+        } else {
+            return Ok(());
+        };
+        Err(invalid(&String::from_utf8_lossy(path), why))
     }
 }
 
@@ -80,10 +100,11 @@ impl Root {
         if path.split('/').any(|part| part == "." || part == "..") {
             return Err(invalid(path, "`.` and `..` are no names"));
         }
-        let below = path.strip_prefix(ALL_VOLUMES).filter(|rest| rest.is_empty() || rest.starts_with('/'));
-        let mut parts = below.unwrap_or(path).split('/').filter(|part| !part.is_empty());
+        let below = |directory| path.strip_prefix(directory).filter(|rest| rest.is_empty() || rest.starts_with('/'));
+        let of_all = below(ALL_VOLUMES);
+        let mut parts = of_all.or(below(RAW)).unwrap_or(path).split('/').filter(|part| !part.is_empty());
         let bucket = match self {
-            Self::Bucket(bucket) if below.is_none() => bucket.clone(),
+            Self::Bucket(bucket) if of_all.is_none() => bucket.clone(),
             _ => {
                 let Some(volume) = parts.next() else { return Ok(Place::Top) };
                 let Some(bucket) = parts.next() else { return Ok(Place::Volume(volume.to_owned())) };
@@ -92,6 +113,11 @@ impl Root {
         };
         let rest: Vec<&str> = parts.collect();
         Ok(Place::In(bucket, rest.join("/").into()))
+    }
+
+    /// Whether it is a directory `/.reserved` that S3 made. The paths of its entries lead elsewhere, into other buckets even, so nobody who walks `/` may be told of them.
+    pub(super) fn is_shadowed(&self, place: &Place) -> bool {
+        matches!((self, place), (Self::Bucket(root), Place::In(bucket, path)) if path == RESERVED && root == bucket)
     }
 }
 
@@ -117,6 +143,8 @@ mod tests {
             ("//v/b//a/b/", place("v", "b", "a/b"), place("s3v", "hdfs", "v/b/a/b")),
             ("/.reserved/volumes", Place::Top, Place::Top),
             ("/.reserved/volumes/v/b/a", place("v", "b", "a"), place("v", "b", "a")),
+            ("/.reserved/raw", Place::Top, place("s3v", "hdfs", "")),
+            ("/.reserved/raw/v/b", place("v", "b", ""), place("s3v", "hdfs", "v/b")),
             ("/.reserved/volumesx", place(".reserved", "volumesx", ""), place("s3v", "hdfs", ".reserved/volumesx")),
         ] {
             assert_eq!((all.find(path).unwrap(), one.find(path).unwrap()), (of_all, of_one), "{path}");
@@ -126,6 +154,16 @@ mod tests {
         }
         for wrong in ["", "a/b", "/a", "/a/b/c", "/a/", "//a"] {
             assert!(wrong.parse::<Root>().is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn only_what_hadoop_can_use_is_made() {
+        for wrong in ["a:b", "a:b/c", "d/10:00", ".reserved", ".reserved/volumes/x"] {
+            assert_eq!(place("v", "b", wrong).check_new().unwrap_err().code, ErrorCode::InvalidPath, "{wrong}");
+        }
+        for right in ["", "a", "a/.reserved", ".reservedx", "day=10%3A00"] {
+            place("v", "b", right).check_new().unwrap();
         }
     }
 

@@ -35,9 +35,9 @@ impl Creation {
     /// What the key-space manager is asked for.
     ///
     /// # Errors
-    /// `KeyAlreadyExists` where the place is a directory for sure.
+    /// `KeyAlreadyExists` where the place is a directory for sure; `InvalidPath` as of [`FileSystem::make_directory`].
     pub fn request(self, place: &Place, holder: String) -> Result<om::OpenFile, Error> {
-        let (bucket, path) = file(place).ok_or_else(is_directory)?;
+        let (bucket, path) = new_file(place)?;
         let mode = if self.overwrite { OpenMode::Overwrite } else { OpenMode::Create };
         Ok(om::OpenFile {
             bucket: Some(bucket),
@@ -60,8 +60,10 @@ fn file(place: &Place) -> Option<(om::BucketAddress, Bytes)> {
     }
 }
 
-fn is_directory() -> Error {
-    Error::new(ErrorCode::KeyAlreadyExists, "it exists already, as a directory")
+/// The same of one that is to be made.
+fn new_file(place: &Place) -> Result<(om::BucketAddress, Bytes), Error> {
+    place.check_new()?;
+    file(place).ok_or_else(|| Error::new(ErrorCode::KeyAlreadyExists, "it exists already, as a directory"))
 }
 
 impl FileSystem {
@@ -95,7 +97,7 @@ impl FileSystem {
     /// # Errors
     /// `DirectoryNotFound` where `only_last` and it has no directory.
     pub async fn begin(&self, ctx: &CallContext, place: &Place, creation: Creation) -> Result<KeyWriter, Error> {
-        let (address, path) = file(place).ok_or_else(is_directory)?;
+        let (address, path) = new_file(place)?;
         if creation.only_last
             && let Some(end) = path.iter().rposition(|byte| *byte == b'/')
             && self.look(ctx, &Place::In(address.clone(), path.slice(..end))).await?.is_none()
@@ -116,7 +118,7 @@ impl FileSystem {
         creation: Creation,
         written: Written,
     ) -> Result<(), Error> {
-        let (bucket, key) = file(place).ok_or_else(is_directory)?;
+        let (bucket, key) = new_file(place)?;
         let (commit, _hold) = written.into_commit(om::CommitKey {
             bucket: Some(bucket),
             key,

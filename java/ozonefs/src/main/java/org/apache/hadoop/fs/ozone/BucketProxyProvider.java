@@ -87,7 +87,7 @@ public class BucketProxyProvider<T> extends IPFailoverProxyProvider<T> {
       }
     }
 
-    /** Of all texts in the protocol only paths begin with a slash. Those below {@code /.reserved} name a file by its number, wherever it is. */
+    /** Of all texts in the protocol only paths begin with a slash. Those below {@code /.reserved/.inodes} name a file by its number, wherever it is. */
     private Object map(Object argument) {
       if (argument instanceof String[]) {
         String[] paths = ((String[]) argument).clone();
@@ -97,7 +97,7 @@ public class BucketProxyProvider<T> extends IPFailoverProxyProvider<T> {
         return paths;
       }
       boolean isPath = argument instanceof String && ((String) argument).startsWith("/");
-      return !isPath || ((String) argument).startsWith("/.reserved/") ? argument : bucket + argument;
+      return !isPath || ((String) argument).startsWith("/.reserved/.inodes/") ? argument : bucket + argument;
     }
 
     @Override
