@@ -1,12 +1,6 @@
 import java.io.IOException;
 import java.io.OutputStream;
 import java.util.BitSet;
-import java.util.Collections;
-import java.util.concurrent.Callable;
-import java.util.concurrent.ExecutorService;
-import java.util.concurrent.Executors;
-import java.util.concurrent.Future;
-import java.util.concurrent.atomic.AtomicInteger;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.ContentSummary;
 import org.apache.hadoop.fs.FSDataInputStream;
@@ -21,10 +15,6 @@ import org.apache.hadoop.fs.RemoteIterator;
  * and fails at the first answer that is wrong.
  */
 public final class ManyFiles {
-  private interface Step {
-    void run(int number) throws IOException;
-  }
-
   private static final int LENGTH = 100;
   private static FileSystem fs;
   private static int files;
@@ -42,18 +32,18 @@ public final class ManyFiles {
       }
     });
     survey(one, 0);
-    time("directories made", directories, n -> check(fs.mkdirs(new Path(spread, "" + n)), "mkdirs"));
-    time("renamed into them", files, n -> check(fs.rename(new Path(one, "" + n), new Path(spread, n % directories + "/" + n)), "rename"));
-    time("all renamed at once", 1, n -> check(fs.rename(spread, moved), "rename"));
+    time("directories made", directories, n -> Steps.check(fs.mkdirs(new Path(spread, "" + n)), "mkdirs"));
+    time("renamed into them", files, n -> Steps.check(fs.rename(new Path(one, "" + n), new Path(spread, n % directories + "/" + n)), "rename"));
+    time("all renamed at once", 1, n -> Steps.check(fs.rename(spread, moved), "rename"));
     survey(moved, directories);
     time("read", files / 101, n -> {
       try (FSDataInputStream in = fs.open(new Path(moved, 101 * n % directories + "/" + 101 * n))) {
-        check(new String(in.readAllBytes()).equals(content(101 * n)), "the content");
+        Steps.check(new String(in.readAllBytes()).equals(content(101 * n)), "the content");
       }
     });
-    time("deleted one by one", files / 10, n -> check(fs.delete(new Path(moved, n % directories + "/" + n), false), "delete"));
-    time("all deleted at once", 1, n -> check(fs.delete(one, false) && fs.delete(moved, true), "delete"));
-    check(fs.listStatus(root).length == 0 && fs.getContentSummary(root).getFileCount() == 0, "what is left");
+    time("deleted one by one", files / 10, n -> Steps.check(fs.delete(new Path(moved, n % directories + "/" + n), false), "delete"));
+    time("all deleted at once", 1, n -> Steps.check(fs.delete(one, false) && fs.delete(moved, true), "delete"));
+    Steps.check(fs.listStatus(root).length == 0 && fs.getContentSummary(root).getFileCount() == 0, "what is left");
   }
 
   private static String content(int number) {
@@ -63,10 +53,10 @@ public final class ManyFiles {
   private static void survey(Path directory, int below) throws Exception {
     BitSet seen = new BitSet();
     time("all listed", 1, n -> list(directory, seen));
-    check(seen.cardinality() == files, "the number of files listed");
+    Steps.check(seen.cardinality() == files, "the number of files listed");
     time("all counted", 1, n -> {
       ContentSummary sum = fs.getContentSummary(directory);
-      check(sum.getFileCount() == files && sum.getDirectoryCount() == below + 1 && sum.getLength() == (long) files * LENGTH, "the count");
+      Steps.check(sum.getFileCount() == files && sum.getDirectoryCount() == below + 1 && sum.getLength() == (long) files * LENGTH, "the count");
     });
   }
 
@@ -77,39 +67,15 @@ public final class ManyFiles {
       if (entry.isDirectory()) {
         list(entry.getPath(), seen);
       } else {
-        check(!seen.get(number) && entry.getLen() == LENGTH, "an entry");
+        Steps.check(!seen.get(number) && entry.getLen() == LENGTH, "an entry");
         seen.set(number);
       }
     }
   }
 
-  private static void time(String what, int count, Step step) throws Exception {
-    AtomicInteger next = new AtomicInteger();
-    Callable<Void> work = () -> {
-      try {
-        for (int n; (n = next.getAndIncrement()) < count; ) {
-          step.run(n);
-        }
-        return null;
-      } finally {
-        next.set(count);
-      }
-    };
-    ExecutorService pool = Executors.newCachedThreadPool();
+  private static void time(String what, int count, Steps.Step step) throws Exception {
     long began = System.nanoTime();
-    try {
-      for (Future<Void> done : pool.invokeAll(Collections.nCopies(Math.min(threads, count), work))) {
-        done.get();
-      }
-    } finally {
-      pool.shutdown();
-    }
+    Steps.run(threads, count, () -> true, step);
     System.out.printf("%s%s: %.2f s%n", count > 1 ? count + " " : "", what, (System.nanoTime() - began) / 1e9);
-  }
-
-  private static void check(boolean holds, String what) throws IOException {
-    if (!holds) {
-      throw new IOException(what + " is not as it should be");
-    }
   }
 }

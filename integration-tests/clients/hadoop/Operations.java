@@ -2,14 +2,8 @@ import java.io.IOException;
 import java.io.OutputStream;
 import java.time.Duration;
 import java.util.Arrays;
-import java.util.Collections;
 import java.util.List;
 import java.util.Random;
-import java.util.concurrent.Callable;
-import java.util.concurrent.ExecutorService;
-import java.util.concurrent.Executors;
-import java.util.concurrent.Future;
-import java.util.concurrent.atomic.AtomicInteger;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.FSDataInputStream;
 import org.apache.hadoop.fs.FileSystem;
@@ -21,10 +15,6 @@ import org.apache.hadoop.fs.Path;
  * is done twice, since a JVM is slow at first. URI is a directory that is made and removed.
  */
 public final class Operations {
-  private interface Step {
-    void run(int number) throws IOException;
-  }
-
   /** A step is {@code perStep} of {@code name}; its CPU seconds times {@code secondsToCost} are in the unit {@code cost}. */
   private record Unit(String name, double perStep, double secondsToCost, String cost) {}
 
@@ -53,7 +43,7 @@ public final class Operations {
       System.out.printf("%n| %s | a second | servers' CPU | client's CPU |%n| --- | --- | --- | --- |%n", round);
       large(root);
       small(root);
-      check(fs.delete(root, true), "delete");
+      Steps.check(fs.delete(root, true), "delete");
     }
   }
 
@@ -71,8 +61,8 @@ public final class Operations {
     int files = measure("create 10 KiB", CALLS, 8, ENDLESS, n -> write(new Path(root, "small" + n), SMALL));
     measure("open and read 10 KiB", CALLS, 8, ENDLESS, n -> read(new Path(root, "small" + scattered(n, files)), SMALL));
     measure("stat", CALLS, 8, ENDLESS, n -> fs.getFileStatus(new Path(root, "small" + scattered(n, files))));
-    int renamed = measure("rename", CALLS, 8, files, n -> check(fs.rename(new Path(root, "small" + n), new Path(root, "moved" + n)), "rename"));
-    measure("delete", CALLS, 8, renamed, n -> check(fs.delete(new Path(root, "moved" + n), false), "delete"));
+    int renamed = measure("rename", CALLS, 8, files, n -> Steps.check(fs.rename(new Path(root, "small" + n), new Path(root, "moved" + n)), "rename"));
+    measure("delete", CALLS, 8, renamed, n -> Steps.check(fs.delete(new Path(root, "moved" + n), false), "delete"));
   }
 
   private static int scattered(int number, int count) {
@@ -94,30 +84,15 @@ public final class Operations {
         length -= count;
       }
     }
-    check(length == 0, "read");
+    Steps.check(length == 0, "read");
   }
 
   /** Makes the steps from 0 on, {@code most} at most, until the time is over; gives how many they were. */
-  private static int measure(String what, Unit unit, int threads, int most, Step step) throws Exception {
+  private static int measure(String what, Unit unit, int threads, int most, Steps.Step step) throws Exception {
     List<ProcessHandle> client = List.of(ProcessHandle.current());
     double serversBefore = cpuSeconds(servers), clientBefore = cpuSeconds(client);
-    AtomicInteger next = new AtomicInteger();
     long began = System.nanoTime();
-    Callable<Void> work = () -> {
-      for (int n; System.nanoTime() - began < time.toNanos() && (n = next.getAndIncrement()) < most; ) {
-        step.run(n);
-      }
-      return null;
-    };
-    ExecutorService pool = Executors.newCachedThreadPool();
-    try {
-      for (Future<Void> done : pool.invokeAll(Collections.nCopies(threads, work))) {
-        done.get();
-      }
-    } finally {
-      pool.shutdown();
-    }
-    int steps = Math.min(next.get(), most);
+    int steps = Steps.run(threads, most, () -> System.nanoTime() - began < time.toNanos(), step);
     double rate = steps * unit.perStep / ((System.nanoTime() - began) / 1e9), scale = unit.secondsToCost / steps;
     System.out.printf("| %s | %.0f %s | %.2f %s | %.2f |%n", what, rate, unit.name,
         (cpuSeconds(servers) - serversBefore) * scale, unit.cost, (cpuSeconds(client) - clientBefore) * scale);
@@ -126,11 +101,5 @@ public final class Operations {
 
   private static double cpuSeconds(List<ProcessHandle> processes) {
     return processes.stream().mapToLong(process -> process.info().totalCpuDuration().orElseThrow().toNanos()).sum() / 1e9;
-  }
-
-  private static void check(boolean holds, String what) throws IOException {
-    if (!holds) {
-      throw new IOException(what + " gave a wrong answer");
-    }
   }
 }
