@@ -12,11 +12,12 @@ use crate::core::{snapshot, snapshottable};
 use crate::log::Log;
 use crate::prepare::convert;
 
-/// Refuses a new snapshot's name that cannot be a part of a path.
+/// Refuses a new snapshot's name that cannot be a part of a path. One with `:` would make `.snapshot` unlistable for Hadoop's clients.
 fn check_name(name: &str) -> Result<(), Error> {
     let is_reserved = matches!(name, "" | "." | ".." | ".snapshot");
-    if is_reserved || name.len() > PATH_PART_LENGTH_MAX || name.chars().any(|sign| sign == '/' || sign.is_control()) {
-        let rule = format!("a file name of 1 to {PATH_PART_LENGTH_MAX} bytes without control characters");
+    let has_wrong_sign = name.chars().any(|sign| matches!(sign, '/' | ':') || sign.is_control());
+    if is_reserved || has_wrong_sign || name.len() > PATH_PART_LENGTH_MAX {
+        let rule = format!("a file name of 1 to {PATH_PART_LENGTH_MAX} bytes without `:` and control characters");
         return Err(Error::invalid(format!("a snapshot's name must be {rule}")));
     }
     Ok(())
@@ -74,5 +75,21 @@ impl<L: Log> Om<L> {
         let address = convert::address(request.bucket.clone())?;
         let page = self.read_many(move |view| snapshot::diff(view, &address, &request)).await?;
         Ok(reply(Op::SnapshotDiff(page)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_one_that_every_client_can_have_in_a_path() {
+        let longest = "n".repeat(PATH_PART_LENGTH_MAX);
+        for wrong in ["", ".", "..", ".snapshot", "a/b", "10:00", "a\nb", &format!("{longest}n")] {
+            assert!(check_name(wrong).is_err(), "{wrong}");
+        }
+        for right in ["monday", "s20261225-100000.000", "día 1", &longest] {
+            check_name(right).unwrap();
+        }
     }
 }
