@@ -13,7 +13,7 @@ fn hadoop_finds_what_it_expects_of_a_filesystem() {
     for (uri, suites) in [
         (cluster.variable("OZONE_HDFS_URI"), "Append,Create,LeaseRecovery,Rename,Report"),
         (&ofs, "Mkdir,Open,Trash"),
-        (&o3fs, "NameService,RootDirectory,Trash"),
+        (&o3fs, "OneBucket,RootDirectory,Trash"),
     ] {
         let mut contract = Command::new(root().join("scripts/hadoop-contract.sh"));
         let told = run(contract.args([uri, suites]));

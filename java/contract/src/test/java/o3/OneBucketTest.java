@@ -1,5 +1,6 @@
 package o3;
 
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
@@ -7,14 +8,25 @@ import java.net.URI;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.Path;
+import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 
-/** {@code o3fs://} with several gateways. */
-class NameServiceTest {
+/** What only {@code o3fs://} has to do, whose root is one bucket. */
+class OneBucketTest {
+  private final URI direct = URI.create(System.getProperty("uri"));
+
+  @BeforeEach
+  void onlyOverO3fs() {
+    assumeTrue(direct.getScheme().equals("o3fs"));
+  }
+
+  @Test
+  void noPathLeadsOutOfTheBucket() throws Exception {
+    assertFalse(FileSystem.get(direct, new Configuration()).exists(new Path("/.reserved/volumes")));
+  }
+
   @Test
   void aDeadGatewayIsPassedOver() throws Exception {
-    URI direct = URI.create(System.getProperty("uri"));
-    assumeTrue(direct.getScheme().equals("o3fs"));
     String[] parts = direct.getAuthority().split("\\.", 3);
     Configuration conf = new Configuration();
     conf.set("dfs.nameservices", "both");
