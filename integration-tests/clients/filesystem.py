@@ -132,6 +132,9 @@ def a_walk_stays_in_its_bucket():
     s3.pipe_file("hdfs/.reserved/volumes/x", b"")
     assert [path for path in web.find("/", withdirs=True) if path.startswith("/.reserved")] == ["/.reserved"]
     assert hdfs.delete("/.reserved", True)
+    s3.pipe_file("hdfs/.reserved", b"x")
+    assert [entry["length"] for entry in ask("GET", "/.reserved", "LISTSTATUS")["FileStatuses"]["FileStatus"]] == [1], "a file lists as itself"
+    assert hdfs.delete("/.reserved", False)
 
 
 def attributes_are_kept():

@@ -146,7 +146,9 @@ impl FileSystem {
                 };
                 Ok(Listing { entries: page.buckets.into_iter().map(entry).collect(), more: page.truncated })
             }
-            Place::In(..) if self.root.is_shadowed(place) => self.status(ctx, place).await.map(|_| Listing::default()),
+            Place::In(..) if self.root.is_shadowed(place) && self.status(ctx, place).await?.is_directory => {
+                Ok(Listing::default())
+            }
             Place::In(bucket, path) => {
                 // Behind a directory's name comes what begins with that and a sign below `/`: it was listed before.
                 let mut start_after = after.to_vec();
@@ -220,15 +222,17 @@ impl FileSystem {
         only_last: bool,
     ) -> Result<(), Error> {
         place.check_new()?;
-        let there = |error: Error| match error.code {
-            ErrorCode::VolumeAlreadyExists | ErrorCode::BucketAlreadyExists => Ok(()),
-            _ => Err(error),
+        let or_there = async |made: Result<(), Error>| match made.as_ref().map_err(|error| error.code) {
+            Err(ErrorCode::VolumeAlreadyExists | ErrorCode::BucketAlreadyExists) => Ok(()),
+            // The right to make one is judged first, and not needed.
+            Err(ErrorCode::PermissionDenied) if self.is_known_directory(ctx, place).await? => Ok(()),
+            _ => made,
         };
         match place {
             Place::Top => Ok(()),
             Place::Volume(volume) => {
                 let request = om::CreateVolume { volume: volume.clone(), ..om::CreateVolume::default() };
-                self.client.create_volume(ctx, request).await.map(drop).or_else(there)
+                or_there(self.client.create_volume(ctx, request).await.map(drop)).await
             }
             Place::In(bucket, path) if path.is_empty() => {
                 let request = om::CreateBucket {
@@ -237,7 +241,7 @@ impl FileSystem {
                     create_volume: !only_last,
                     ..om::CreateBucket::default()
                 };
-                self.client.create_bucket(ctx, request).await.map(drop).or_else(there)
+                or_there(self.client.create_bucket(ctx, request).await.map(drop)).await
             }
             Place::In(bucket, path) => {
                 let attributes = status::attributes(mode, true, 0);

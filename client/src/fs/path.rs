@@ -115,7 +115,7 @@ impl Root {
         Ok(Place::In(bucket, rest.join("/").into()))
     }
 
-    /// Whether it is a directory `/.reserved` that S3 made. The paths of its entries lead elsewhere, into other buckets even, so nobody who walks `/` may be told of them.
+    /// Whether it is `/.reserved`, which only S3 can make. The paths of entries below it lead elsewhere, into other buckets even, so nobody who walks `/` may be told of them.
     pub(super) fn is_shadowed(&self, place: &Place) -> bool {
         matches!((self, place), (Self::Bucket(root), Place::In(bucket, path)) if path == RESERVED && root == bucket)
     }

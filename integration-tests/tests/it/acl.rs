@@ -80,6 +80,12 @@ fn what_is_not_given_is_denied_on_every_way_in() {
         assert_eq!(page.matches("pathSuffix").count(), left, "{page}");
     }
     assert!(!has_access(&cluster, "alice", "-w-", ""), "only admins make volumes");
+    // To want a directory that is there takes no right to make it.
+    ok("fs -mkdir -p /closed/data");
+    ok("sh volume addacl /closed -a user:carol:r");
+    ok("sh bucket addacl /closed/data -a user:carol:rw");
+    ok("fs -mkdir -p /closed /closed/data --as carol");
+    denied(shell("fs -mkdir -p /closed/other --as carol").output().unwrap());
     assert_eq!(ok("sh key getacl /s3v/private/in/two --as alice"), "user:alice:a[ACCESS]\nuser:carol:r[ACCESS]\n");
     ok("sh key setacl /s3v/private/in/two -a user:dave:r --as alice");
     denied(s3("carol", "s3 cp s3://private/in/two -").output().unwrap());
