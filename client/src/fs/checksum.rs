@@ -2,7 +2,7 @@
 
 use ozone_common::Error;
 use ozone_common::checksum::{crc32c, crc32c_combine};
-use ozone_md5::{Context, md5};
+use ozone_md5::Context;
 
 use super::status::FileStatus;
 use crate::read::KeyReader;
@@ -80,7 +80,7 @@ impl FileChecksum {
     /// # Errors
     /// Those of reading.
     pub async fn read(status: &FileStatus, mut reader: Option<KeyReader>) -> Result<Self, Error> {
-        let (mut blocks, mut sum, mut room) = (Vec::new(), BlockChecksum::default(), status.block_size);
+        let (mut blocks, mut sum, mut room) = (Blocks::default(), BlockChecksum::default(), status.block_size);
         while let Some(reader) = &mut reader
             && let Some(mut bytes) = reader.next().await?
         {
@@ -89,33 +89,54 @@ impl FileChecksum {
                 sum.update(&taken);
                 room -= taken.len() as u64;
                 if room == 0 {
-                    blocks.push(std::mem::take(&mut sum).finish());
+                    blocks.add(std::mem::take(&mut sum).finish());
                     room = status.block_size;
                 }
             }
         }
         if room < status.block_size {
-            blocks.push(sum.finish());
+            blocks.add(sum.finish());
         }
-        Ok(Self::of_blocks(&blocks))
+        Ok(blocks.finish())
+    }
+}
+
+/// The blocks of a file so far, in constant memory: a block may be as small as a checksum's bytes.
+#[derive(Default)]
+struct Blocks {
+    digests: Context,
+    count: u64,
+    /// Of the first one.
+    crcs: u64,
+}
+
+impl Blocks {
+    fn add(&mut self, block: Finished) {
+        if self.count == 0 {
+            self.crcs = block.count;
+        }
+        self.digests.update(&block.md5);
+        self.count += 1;
     }
 
     /// As Hadoop's `FileChecksumHelper` has it.
-    fn of_blocks(blocks: &[Finished]) -> Self {
-        let per_block = if blocks.len() > 1 { blocks[0].count } else { 0 };
-        let (per_crc, crc) = if blocks.is_empty() { (0_u32, "CRC32") } else { (BYTES_PER_CRC as u32, "CRC32C") };
-        let mut all: Vec<u8> = blocks.iter().flat_map(|block| block.md5).collect();
-        // Hadoop digests its whole buffer, used or not, which begins with 32 bytes and doubles.
-        all.resize(all.len().next_power_of_two().max(32), 0);
-        Self {
+    fn finish(mut self) -> FileChecksum {
+        let per_block = if self.count > 1 { self.crcs } else { 0 };
+        let (per_crc, crc) = if self.count == 0 { (0_u32, "CRC32") } else { (BYTES_PER_CRC as u32, "CRC32C") };
+        // Hadoop digests its whole buffer, used or not, which begins with room for two digests and doubles.
+        for _ in self.count..self.count.next_power_of_two().max(2) {
+            self.digests.update(&[0; 16]);
+        }
+        FileChecksum {
             algorithm: format!("MD5-of-{per_block}MD5-of-{per_crc}{crc}"),
-            bytes: [&per_crc.to_be_bytes()[..], &per_block.to_be_bytes(), &md5(&all)].concat(),
+            bytes: [&per_crc.to_be_bytes()[..], &per_block.to_be_bytes(), &self.digests.finish()].concat(),
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use ozone_md5::md5;
     use proptest::prelude::*;
 
     use super::*;
@@ -128,13 +149,13 @@ mod tests {
             (2048, "MD5-of-2MD5-of-512CRC32C", 0x64350a2aa272178605db81af824f75a5),
             (2049, "MD5-of-2MD5-of-512CRC32C", 0xc09de526e5a28dfef5184cc29e3ed241),
         ] {
-            let block = |bytes: &[u8]| {
+            let mut blocks = Blocks::default();
+            for bytes in vec![b'x'; length].chunks(1024) {
                 let mut sum = BlockChecksum::default();
                 sum.update(bytes);
-                sum.finish()
-            };
-            let blocks: Vec<Finished> = vec![b'x'; length].chunks(1024).map(block).collect();
-            let sum = FileChecksum::of_blocks(&blocks);
+                blocks.add(sum.finish());
+            }
+            let sum = blocks.finish();
             assert_eq!(sum.algorithm, algorithm);
             assert_eq!(sum.bytes[12..], digest.to_be_bytes(), "{length}");
         }
