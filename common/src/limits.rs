@@ -10,6 +10,8 @@ pub const PATH_PART_LENGTH_MAX: usize = 255;
 pub const NAME_LENGTH_MAX: usize = 63;
 /// Shortest volume or bucket name.
 pub const NAME_LENGTH_MIN: usize = 3;
+/// Longest name of a user, bytes.
+pub const USER_LENGTH_MAX: usize = 255;
 /// Keys in one DeleteKeys (S3 DeleteObjects).
 pub const DELETE_KEYS_MAX: usize = 1000;
 /// Keys in one StatKeys.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ozone_client::proto::om::v1::LookupToken;
 use ozone_common::delegation::Identifier;
+use ozone_common::limits::USER_LENGTH_MAX;
 
 use crate::config::Config;
 use crate::error::{Answer, Exception, Fault};
@@ -27,6 +28,16 @@ pub(crate) fn believe(config: &Config, peer: IpAddr) -> Answer<Proof> {
         return Err(Fault::new(Exception::AccessControl, text));
     }
     Ok(Proof::Claim)
+}
+
+/// The user that a client without a token claims to be, where it is believed.
+pub(crate) fn claimed(config: &Config, peer: IpAddr, user: &str) -> Answer<(Arc<str>, Proof)> {
+    let proof = believe(config, peer)?;
+    if user.len() > USER_LENGTH_MAX {
+        let text = format!("a user name of {} bytes; {USER_LENGTH_MAX} are the most", user.len());
+        return Err(Fault::new(Exception::IllegalArgument, text));
+    }
+    Ok((user.into(), proof))
 }
 
 /// `alice@REALM` and `alice/host@REALM` are alice.

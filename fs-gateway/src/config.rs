@@ -36,7 +36,7 @@ pub struct Config {
     pub standby_memory_max: ByteSize,
     /// Memory for bytes that are read again and again, beside both; 0 = none are kept.
     pub cache_max: ByteSize,
-    /// How long a connection may take to finish a call or packet, be silent in the middle of an upload, or not take what is sent to it.
+    /// How long a connection may take to finish a call or packet, or not take what is sent to it.
     pub stall_timeout: TimeSpan,
     /// How long an operation may take, not counting the transfer of bytes.
     pub request_timeout: TimeSpan,

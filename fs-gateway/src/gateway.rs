@@ -9,7 +9,7 @@ use ozone_client::fs::FileSystem;
 use ozone_client::fs::path::{Place, Root};
 use ozone_client::fs::status::FileStatus;
 use ozone_client::memory::Memory;
-use ozone_client::proto::om::v1::{BucketInfo, KeyFound, ResumeFile};
+use ozone_client::proto::om::v1::{BucketAddress, KeyFound, ResumeFile};
 use ozone_common::Error;
 use ozone_common::config::ByteSize;
 use ozone_common::env::Env;
@@ -61,14 +61,6 @@ pub(crate) fn is_hadoops(client: &str) -> bool {
     client.starts_with("DFSClient_")
 }
 
-/// A bucket for the bytes of a file in it, which may be kept in another way than those of new ones.
-pub(crate) fn kept_as(bucket: BucketInfo, kept: Option<Replication>) -> BucketInfo {
-    match kept {
-        Some(kept) => BucketInfo { replication: kept.to_string(), ..bucket },
-        None => bucket,
-    }
-}
-
 /// A file's bytes as a user found them, who may read them: user, bucket, path and content name them.
 type Named = (String, String, String, Bytes, u64);
 /// A call: its user, the client's id, and its number.
@@ -81,7 +73,7 @@ pub(crate) struct Gateway {
     pub config: Config,
     /// The bound on bytes under way.
     pub memory: Memory,
-    /// The bound on large requests and answers of RPC. ORDER: who has some may wait for `memory`, never the reverse.
+    /// The bound on large requests of RPC, and large answers of it and of WebHDFS. ORDER: who has some may wait for `memory`, never the reverse.
     pub messages: Memory,
     /// What it holds as the standby of others.
     pub holdings: Holdings,
@@ -91,8 +83,8 @@ pub(crate) struct Gateway {
     pub pool: String,
     /// Where bytes are brought and fetched.
     pub topology: Topology,
-    /// By lease.
-    pub open: Recent<u64, OpenFile>,
+    /// By lease, each with its bucket. Leases can be guessed, and in another bucket one looks as if it had ended.
+    pub open: Recent<u64, (BucketAddress, OpenFile)>,
     /// Leases that ended with their file's last block: the client says later that it is done.
     pub closed: Recent<u64, ()>,
     /// Leases that their writers are known to have lost.

@@ -4,6 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_proto::om::v1 as om;
 use tokio::runtime::Handle;
@@ -88,6 +89,16 @@ impl Drop for FileWriter {
     }
 }
 
+/// A bucket for the bytes of a file in it, which may be kept in another way than those of new ones. Such a file gets no inline bytes: the OM may have too few copies for it.
+pub fn kept_as(bucket: om::BucketInfo, kept: Option<Replication>) -> om::BucketInfo {
+    match kept.map(|kept| kept.to_string()) {
+        Some(replication) if replication != bucket.replication => {
+            om::BucketInfo { replication, inline_max: 0, ..bucket }
+        }
+        _ => bucket,
+    }
+}
+
 impl Client {
     /// Opens a file to write to it, as `request` says; whose it is to be written to by is this client.
     ///
@@ -108,9 +119,8 @@ impl Client {
         let opened = self.open_file(ctx, request).await?;
         let info = opened.info.ok_or_else(|| Error::internal("an opened file is not described"))?;
         let synced = if opened.inline.is_empty() { info.length } else { 0 };
-        // What a file has is not always kept as its bucket says now.
-        let replication = if info.replication.is_empty() { bucket.replication } else { info.replication };
-        let mut writer = self.leased_writer(ctx, om::BucketInfo { replication, ..bucket }, info.lease, synced);
+        let kept = (!info.replication.is_empty()).then(|| info.replication.parse()).transpose()?;
+        let mut writer = self.leased_writer(ctx, kept_as(bucket, kept), info.lease, synced);
         (writer.inline, writer.renewal) = (opened.inline, Some(renewal));
         Ok(writer)
     }
@@ -304,5 +314,20 @@ impl FileWriter {
     fn end(&mut self, outcome: Result<(), Error>) -> Result<(), Error> {
         self.failure = outcome.as_ref().err().cloned();
         outcome
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_file_that_is_kept_as_its_bucket_gets_inline_bytes() {
+        let [own, other] = ["RATIS/THREE", "rs-6-3-1024k"].map(|text| text.parse::<Replication>().unwrap());
+        let bucket = om::BucketInfo { replication: own.to_string(), inline_max: 4096, ..om::BucketInfo::default() };
+        for (kept, replication, inline_max) in [(None, own, 4096), (Some(own), own, 4096), (Some(other), other, 0)] {
+            let got = kept_as(bucket.clone(), kept);
+            assert_eq!((got.replication, got.inline_max), (replication.to_string(), inline_max));
+        }
     }
 }

@@ -18,7 +18,7 @@ mod shard_writer;
 mod small;
 mod tail;
 
-pub use file_writer::FileWriter;
+pub use file_writer::{FileWriter, kept_as};
 pub use key_writer::{Hold, KeyWriter, Written};
 
 use ozone_common::{Error, ErrorCode, RetryClass};

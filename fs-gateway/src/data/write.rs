@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use ozone_client::FileWriter;
 use ozone_client::memory::{Memory, Reservation};
+use ozone_client::write::kept_as;
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
 use prost::Message;
@@ -16,7 +17,7 @@ use tokio::time::timeout;
 use super::due::Due;
 use super::standby::{HELD_MAX, Standby};
 use super::{ERROR, ERROR_CHECKSUM, Next, SILENCE, SUCCESS, Wire, packet};
-use crate::gateway::{Gateway, OpenFile, STREAM, kept_as};
+use crate::gateway::{Gateway, OpenFile, STREAM};
 use crate::hadoop::{BlockOpResponse, OpWriteBlock, PipelineAck};
 use crate::ticket::Ticket;
 

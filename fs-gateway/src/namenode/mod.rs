@@ -18,6 +18,7 @@ use ozone_client::CallContext;
 use ozone_client::fs::FileSystem;
 use ozone_client::fs::path::Place;
 use ozone_client::fs::status::FileStatus;
+use ozone_common::limits::PATH_LENGTH_MAX;
 use prost::Message;
 
 use crate::auth::Proof;
@@ -27,6 +28,9 @@ use crate::hadoop::{self, FsPermission};
 use crate::inodes;
 use crate::rpc::{FIELDS_MAX, part_within};
 use crate::topology::Ends;
+
+/// LIMIT: bytes of a path as it is sent, with room for volume, bucket and snapshot. Answers repeat it, some once for each entry.
+const PATH_MAX: usize = PATH_LENGTH_MAX + 1000;
 
 /// One call, and whose it is.
 pub(crate) struct Call {
@@ -44,6 +48,10 @@ pub(crate) struct Call {
 impl Call {
     /// Finds what a path names. Under a number there may be another file by now: the caller has to compare it.
     pub fn place(&self, path: &str) -> Answer<Place> {
+        if path.len() > PATH_MAX {
+            let text = format!("Invalid path name of {} bytes: {PATH_MAX} are the most", path.len());
+            return Err(Fault::new(Exception::InvalidPath, text));
+        }
         match inodes::number(path) {
             Some(number) => self.gateway.inodes.find(number).ok_or_else(|| Fault::missing(path)),
             None => Ok(self.fs.find(path)?),

@@ -7,6 +7,7 @@ use ozone_client::fs::Creation;
 use ozone_client::fs::path::{Place, Root};
 use ozone_client::fs::status::FileStatus;
 use ozone_client::proto::om::v1::{OpenFile, OpenMode, RecoverLease, RenewLease, SyncFile};
+use ozone_client::write::kept_as;
 use ozone_common::ErrorCode;
 use ozone_common::replication::Replication;
 
@@ -48,7 +49,9 @@ pub async fn create(call: &Call, request: CreateRequest) -> Answer<FileStatusRes
     };
     let opened = call.fs.open_new(&call.ctx, &place, creation, client_name, call.id).await;
     let status = FileStatus::from(opened.map_err(|error| Fault::at(error, &src))?.info.unwrap_or_default());
-    call.gateway.open.put(status.lease, gateway::OpenFile { length: 0, block_size, kept: status.kept });
+    if let Place::In(bucket, _) = place {
+        call.gateway.open.put(status.lease, (bucket, gateway::OpenFile { length: 0, block_size, kept: status.kept }));
+    }
     Ok(FileStatusResponse { fs: Some(opened_status(&status)) })
 }
 
@@ -73,22 +76,22 @@ pub async fn append(call: &Call, request: AppendRequest) -> Answer<AppendRespons
     let status = FileStatus::from(opened.info.unwrap_or_default());
     if !opened.inline.is_empty() {
         // They move to a block: what comes behind them can only be in others.
-        let bucket = gateway::kept_as(fs.bucket(&call.ctx, &bucket).await?, status.kept);
-        let mut writer = fs.client().leased_writer(&call.ctx, bucket.clone(), status.lease, 0);
         let moved = async {
+            let bucket = kept_as(fs.bucket(&call.ctx, &bucket).await?, status.kept);
+            let mut writer = fs.client().leased_writer(&call.ctx, bucket, status.lease, 0);
             writer.write(opened.inline).await?;
             writer.sync().await
         };
         if let Err(error) = moved.await {
             // The client knows of no file that it would have to close.
-            let close = SyncFile { bucket: bucket.address, lease: status.lease, close: true, ..SyncFile::default() };
+            let close = SyncFile { bucket: Some(bucket), lease: status.lease, close: true, ..SyncFile::default() };
             if let Err(error) = fs.client().sync_file(&call.ctx.renewed(CLOSE_WITHIN), close).await {
                 tracing::warn!(%error, path = src, "a file that cannot be appended to stays open until its lease ends");
             }
             return Err(error.into());
         }
     }
-    call.gateway.open.put(status.lease, (&status).into());
+    call.gateway.open.put(status.lease, (bucket, (&status).into()));
     Ok(AppendResponse { block: None, stat: Some(opened_status(&status)) })
 }
 
@@ -111,9 +114,9 @@ pub async fn add_block(call: &Call, request: AddBlockRequest) -> Answer<LocatedB
     let place = call.place_of_lease("add a block to", &src)?;
     let lease = file_id.unwrap_or(0);
     check_lease(call, lease, &client_name)?;
-    let known = match call.gateway.open.get(&lease) {
+    let known = match (call.gateway.open.get(&lease), &place) {
         // A small file costs no question.
-        Some(known) if previous.is_none() => known,
+        (Some((own, known)), Place::In(bucket, _)) if previous.is_none() && own == *bucket => known,
         // Another gateway opened it, or may have recovered it by now.
         _ => {
             let ticket = Ticket { lease, ..call.ticket(&place, 0) };

@@ -10,6 +10,7 @@ use prost::encoding::{DecodeContext, decode_key, skip_field};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, timeout_at};
 
+use crate::error::{Answer, Exception, Fault};
 use crate::gateway::STREAM;
 
 /// LIMIT: bytes of a request. Those of files are small; HDFS's own bound (`ipc.maximum.data.length`, 64 MiB) is for reports of datanodes.
@@ -112,13 +113,15 @@ pub(crate) fn write(head: &impl Message, rest: &[u8]) -> Bytes {
     frame.freeze()
 }
 
-/// Makes a large answer count for `memory` until it is dropped; nothing where there is no room. It does not wait, since it would be uncounted meanwhile.
-pub(crate) fn counted(answer: Bytes, memory: &Memory) -> Option<Bytes> {
+/// Makes a large answer count for `memory` until it is dropped; refuses it where there is no room. It does not wait, since it would be uncounted meanwhile.
+pub(crate) fn counted(answer: Bytes, memory: &Memory) -> Answer<Bytes> {
     if answer.len() <= TRUSTED {
-        return Some(answer);
+        return Ok(answer);
     }
-    let room = memory.reserve(answer.len() as u64).now_or_never()?.ok()?;
-    Some(Bytes::from_owner(Counted { answer, _room: room }))
+    match memory.reserve(answer.len() as u64).now_or_never() {
+        Some(Ok(room)) => Ok(Bytes::from_owner(Counted { answer, _room: room })),
+        _ => Err(Fault::new(Exception::Retriable, "too many large answers are on their way; try again later")),
+    }
 }
 
 struct Counted {
@@ -192,9 +195,9 @@ mod tests {
         let answer = |length: usize| counted(vec![0_u8; length].into(), &memory);
         let unsent = answer(2 << 20).expect("one that is alone may have any size");
         assert_eq!(unsent.len(), 2 << 20);
-        assert!(answer(TRUSTED + 1).is_none());
-        assert!(answer(TRUSTED).is_some());
+        assert!(answer(TRUSTED + 1).is_err());
+        assert!(answer(TRUSTED).is_ok());
         drop(unsent);
-        assert!(answer(1 << 20).is_some());
+        assert!(answer(1 << 20).is_ok());
     }
 }

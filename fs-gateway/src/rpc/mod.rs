@@ -24,10 +24,10 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::frame::Broken;
-pub(crate) use self::frame::{FIELDS_MAX, part_within};
+pub(crate) use self::frame::{FIELDS_MAX, counted, part_within};
 use self::sasl::Login;
 use crate::auth::Proof;
-use crate::error::{Exception, Fault};
+use crate::error::Fault;
 use crate::gateway::{CallName, Gateway};
 use crate::hadoop::rpc_response_header::Status;
 use crate::hadoop::{IpcConnectionContext, RequestHeader, RpcRequestHeader, RpcResponseHeader};
@@ -210,6 +210,10 @@ async fn receive(
                 Ok(None) => {}
                 Err(fault) => return fatal(SASL_CALL, UNAUTHORIZED, fault.exception.class(), fault.message).await,
             },
+            CONTEXT_CALL if session.is_some() => {
+                let text = "the connection has its context already".to_owned();
+                return fatal(NO_CALL, INVALID_HEADER, "java.io.IOException", text).await;
+            }
             CONTEXT_CALL => match frame::part::<IpcConnectionContext>(&mut frame) {
                 Ok(IpcConnectionContext { user_info, protocol }) => {
                     let user = user_info.and_then(|info| info.effective_user).unwrap_or_default();
@@ -242,10 +246,8 @@ async fn receive(
                 tokio::spawn(async move {
                     let answer = answer(&gateway, session, &header, frame).await;
                     // No change that was made is refused here: its answer is small.
-                    let answer = frame::counted(answer, &gateway.messages).unwrap_or_else(|| {
-                        let text = "too many large answers are on their way; try again later".to_owned();
-                        refusal(&header, Some(1), Exception::Retriable.class(), text)
-                    });
+                    let answer = counted(answer, &gateway.messages)
+                        .unwrap_or_else(|fault| refusal(&header, Some(1), fault.exception.class(), fault.message));
                     answers.send(answer).await.ok();
                     drop((place, memory));
                 });

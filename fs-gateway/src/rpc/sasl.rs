@@ -73,7 +73,7 @@ impl Login {
     pub fn user(&self, claimed: &str) -> Answer<(Arc<str>, Proof)> {
         match &self.state {
             State::Proven { token, .. } => Ok((token.owner.clone(), token.proof)),
-            _ => Ok((auth::short_name(claimed).into(), auth::believe(&self.gateway.config, self.peer)?)),
+            _ => auth::claimed(&self.gateway.config, self.peer, auth::short_name(claimed)),
         }
     }
 

@@ -22,6 +22,9 @@ use super::{Asked, Reply};
 use crate::error::{Answer, Exception, Fault};
 use crate::gateway::STREAM;
 
+/// LIMIT: how long an upload may bring nothing. WebHDFS has no heartbeats, and a writer of Parquet is silent while it fills a row group.
+const SILENCE: Duration = Duration::from_secs(20 * 60);
+
 /// The rest of a file on its way to a client.
 pub(crate) struct FileBody(Option<KeyReader>, #[expect(dead_code, reason = "held, never used")] Reservation);
 
@@ -76,10 +79,10 @@ pub(super) async fn open(asked: Asked) -> Answer<Reply> {
     Ok(Reply::Bytes(FileBody(reader, memory)))
 }
 
-/// The next bytes that a client brings, which it may keep back for so long.
-async fn next(body: &mut Incoming, stall: Duration) -> Answer<Option<Bytes>> {
+/// The next bytes that a client brings.
+async fn next(body: &mut Incoming) -> Answer<Option<Bytes>> {
     let silent = |_| Fault::new(Exception::Io, "the client says nothing in the middle of its bytes");
-    while let Some(frame) = timeout(stall, body.frame()).await.map_err(silent)? {
+    while let Some(frame) = timeout(SILENCE, body.frame()).await.map_err(silent)? {
         let frame = frame.map_err(|error| Fault::new(Exception::Io, format!("the bytes end too early: {error}")))?;
         if let Ok(bytes) = frame.into_data() {
             return Ok(Some(bytes));
@@ -109,7 +112,7 @@ pub(super) async fn create(asked: Asked) -> Answer<Reply> {
     let memory = asked.call.gateway.memory.reserve(STREAM).await?;
     let writer = asked.call.fs.create(&asked.call.ctx, &place, creation).await;
     asked.call.gateway.announced.end(&name);
-    pour(writer.map_err(|error| Fault::at(error, &asked.path))?, asked, memory).await?;
+    pour(writer.map_err(|error| Fault::at(error, &asked.path))?, asked.body, memory).await?;
     Ok(Reply::Created)
 }
 
@@ -120,15 +123,13 @@ pub(super) async fn append(asked: Asked) -> Answer<Reply> {
     let place = asked.call.place_to("append to", &asked.path).await?;
     let memory = asked.call.gateway.memory.reserve(STREAM).await?;
     let writer = asked.call.fs.append(&asked.call.ctx, &place).await;
-    pour(writer.map_err(|error| Fault::at(error, &asked.path))?, asked, memory).await?;
+    pour(writer.map_err(|error| Fault::at(error, &asked.path))?, asked.body, memory).await?;
     Ok(Reply::Empty)
 }
 
 /// Writes what the client brings, and closes the file.
-async fn pour(mut writer: FileWriter, asked: Asked, _memory: Reservation) -> Answer<()> {
-    let Asked { call, mut body, .. } = asked;
-    let stall = call.gateway.config.stall_timeout.duration();
-    while let Some(bytes) = next(&mut body, stall).await? {
+async fn pour(mut writer: FileWriter, mut body: Incoming, _memory: Reservation) -> Answer<()> {
+    while let Some(bytes) = next(&mut body).await? {
         writer.write(bytes).await?;
     }
     Ok(writer.close().await?)

@@ -25,7 +25,7 @@ pub(super) async fn authenticate(
 ) -> Answer<(Arc<str>, Proof)> {
     let Some(text) = parameters.text("delegation").filter(|text| !text.is_empty()) else {
         let user = parameters.text("user.name").filter(|user| !user.is_empty()).unwrap_or(NOBODY);
-        return Ok((user.into(), auth::believe(&gateway.config, peer)?));
+        return auth::claimed(&gateway.config, peer, user);
     };
     let offered = Token::from_url_string(text)?;
     let valid = auth::find_token(gateway, offered.identifier).await?;

@@ -40,10 +40,14 @@ use crate::auth::Proof;
 use crate::error::{Answer, Exception, Fault};
 use crate::gateway::Gateway;
 use crate::namenode::Call;
+use crate::rpc::counted;
 use crate::topology::Ends;
 
 /// Where paths begin.
 const PREFIX: &str = "/webhdfs/v1";
+/// Types of content.
+const JSON: &str = "application/json";
+const OCTETS: &str = "application/octet-stream";
 /// How long a connection may idle, or take to send a request's head.
 const IDLE: Duration = Duration::from_secs(60);
 /// How long what is under way may take to end when the gateway stops.
@@ -64,7 +68,7 @@ pub(crate) struct Asked {
 /// What an operation answers.
 pub(crate) enum Reply {
     Json(Value),
-    /// JSON that is written already.
+    /// JSON that is written already, and counts for the memory.
     Text(Bytes),
     Empty,
     Created,
@@ -101,21 +105,22 @@ pub(crate) async fn serve(stream: TcpStream, gateway: Arc<Gateway>, shutdown: Ca
 
 async fn answer(gateway: Arc<Gateway>, ends: Ends, request: Request<Incoming>) -> Response<Body> {
     let method = request.method().clone();
-    let answered = perform(gateway, ends, request).await;
-    let (status, content_type, location, body) = match answered {
-        Ok(Reply::Json(value)) => (StatusCode::OK, "application/json", None, whole(value.to_string())),
-        Ok(Reply::Text(text)) => (StatusCode::OK, "application/json", None, whole(text)),
-        Ok(Reply::Empty) => (StatusCode::OK, "application/octet-stream", None, whole(Bytes::new())),
-        Ok(Reply::Created) => (StatusCode::CREATED, "application/octet-stream", None, whole(Bytes::new())),
-        Ok(Reply::Redirect(to)) => {
-            (StatusCode::TEMPORARY_REDIRECT, "application/octet-stream", Some(to), whole(Bytes::new()))
-        }
-        Ok(Reply::Bytes(body)) => (StatusCode::OK, "application/octet-stream", None, body.boxed_unsync()),
-        Err(fault) => {
-            tracing::debug!(%method, message = fault.message, "a request of WebHDFS is refused");
-            (status(fault.exception), "application/json", None, whole(describe(&fault).to_string()))
-        }
-    };
+    let answered = perform(gateway.clone(), ends, request).await.and_then(|reply| {
+        Ok(match reply {
+            Reply::Json(value) => {
+                (StatusCode::OK, JSON, None, whole(counted(value.to_string().into(), &gateway.messages)?))
+            }
+            Reply::Text(text) => (StatusCode::OK, JSON, None, whole(text)),
+            Reply::Empty => (StatusCode::OK, OCTETS, None, whole(Bytes::new())),
+            Reply::Created => (StatusCode::CREATED, OCTETS, None, whole(Bytes::new())),
+            Reply::Redirect(to) => (StatusCode::TEMPORARY_REDIRECT, OCTETS, Some(to), whole(Bytes::new())),
+            Reply::Bytes(body) => (StatusCode::OK, OCTETS, None, body.boxed_unsync()),
+        })
+    });
+    let (status, content_type, location, body) = answered.unwrap_or_else(|fault| {
+        tracing::debug!(%method, message = fault.message, "a request of WebHDFS is refused");
+        (status(fault.exception), JSON, None, whole(describe(&fault).to_string()))
+    });
     let mut response = Response::builder().status(status).header(header::CONTENT_TYPE, content_type);
     if let Some(location) = location {
         response = response.header(header::LOCATION, location);

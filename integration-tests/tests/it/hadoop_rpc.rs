@@ -8,11 +8,18 @@ use ozone_integration_tests::{Cluster, Options, run};
 
 const HELLO: &[u8] = b"hrpc\x09\0\0";
 const PROTOCOL: &[u8] = b"org.apache.hadoop.hdfs.protocol.ClientProtocol";
+const WRITER: &[u8] = b"writer";
+
+fn varint(number: u64) -> Vec<u8> {
+    match number {
+        ..128 => vec![number as u8],
+        _ => [vec![number as u8 | 128], varint(number >> 7)].concat(),
+    }
+}
 
 /// Bytes with their length before them.
 fn delimited(bytes: &[u8]) -> Vec<u8> {
-    assert!(bytes.len() < 128);
-    [&[bytes.len() as u8][..], bytes].concat()
+    [&varint(bytes.len() as u64), bytes].concat()
 }
 
 /// A field of protocol buffers.
@@ -32,9 +39,17 @@ fn after_hello(bytes: &[u8]) -> Vec<u8> {
     [HELLO, bytes].concat()
 }
 
+fn context(user: &[u8]) -> Vec<u8> {
+    frame(-3, &[[field(2, &field(1, user)), field(3, PROTOCOL)].concat()])
+}
+
 fn after_context(bytes: &[u8]) -> Vec<u8> {
-    let context = [field(2, &field(1, b"alice")), field(3, PROTOCOL)].concat();
-    [HELLO, frame(-3, &[context]).as_slice(), bytes].concat()
+    [HELLO, &context(b"alice"), bytes].concat()
+}
+
+/// The request for a file that is not in place of another, in blocks of 512 bytes.
+fn creation(path: &[u8]) -> Vec<u8> {
+    [field(1, path), field(2, &[8, 0]), field(3, WRITER), vec![0x20, 1, 0x28, 1, 0x30, 3, 0x38, 0x80, 4]].concat()
 }
 
 fn call(method: &str, request: Vec<u8>) -> Vec<u8> {
@@ -90,6 +105,9 @@ fn bad_input_is_answered_with_an_exception() {
         (call("getFileInfo", vec![0xff; 3]), "the request of getFileInfo does not read"),
         (call("makeCoffee", Vec::new()), "Unknown method makeCoffee"),
         (call("getFileInfo", field(1, b"/a/../b")), "InvalidPathException"),
+        (call("getSnapshotListing", field(1, &[b'/'; 9001])), "Invalid path name of 9001 bytes"),
+        (after_hello(&context(&[b'a'; 256])), "a user name of 256 bytes"),
+        (after_context(&context(b"bob")), "the connection has its context already"),
     ] {
         let answer = ask(address, &sent);
         assert!(answer.contains(expected), "{expected}: {answer:?}");
@@ -97,6 +115,7 @@ fn bad_input_is_answered_with_an_exception() {
     a_web_page_is_refused(&cluster);
     a_stale_inode_leads_to_no_other_file(&cluster);
     copies_need_memory(&cluster);
+    answers_that_nobody_reads_need_memory(&cluster);
     let answer = ask(address, &call("getFileInfo", field(1, b"/")));
     assert!(!answer.contains("Exception"), "{answer:?}");
 }
@@ -146,6 +165,47 @@ fn copies_need_memory(cluster: &Cluster) {
     }
 }
 
+fn answers_that_nobody_reads_need_memory(cluster: &Cluster) {
+    let bytes = vec![0; 16 << 20];
+    let headers = format!("Content-Length: {}\r\n", bytes.len());
+    let mut upload = begin_http(cluster, "PUT", "/many-blocks?op=CREATE&data=true&blocksize=512", &headers);
+    upload.write_all(&bytes).unwrap();
+    expect_http(upload, "201 Created");
+    let locate = || begin_http(cluster, "GET", "/many-blocks?op=GET_BLOCK_LOCATIONS", "");
+    let mut unread = locate();
+    let mut status = [0; 12];
+    unread.read_exact(&mut status).unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
+    locate().read_exact(&mut status).unwrap();
+    assert_eq!(&status, b"HTTP/1.1 403");
+    expect_http(unread, "LocatedBlocks");
+    expect_http(locate(), "200 OK");
+}
+
+#[test]
+fn an_upload_may_pause_for_longer_than_a_call_may_stall() {
+    let cluster = Cluster::start(Options { set: vec!["fs.stall_timeout=1s".into()], ..Options::default() });
+    expect_http(begin_http(&cluster, "GET", "/?op=GETFILESTATUS", ""), "200 OK");
+    let mut upload = begin_http(&cluster, "PUT", "/slow?op=CREATE&data=true", "Content-Length: 1\r\n");
+    std::thread::sleep(Duration::from_secs(3));
+    upload.write_all(b"x").unwrap();
+    expect_http(upload, "201 Created");
+}
+
+#[test]
+fn a_guessed_lease_is_good_for_nothing_in_another_bucket() {
+    let cluster = Cluster::single();
+    let address = cluster.variable("OZONE_HDFS_URI").trim_start_matches("hdfs://");
+    run(&mut cluster.ozone(&["fs", "-mkdir", "-p", "/vol1/other"]));
+    ask(address, &call("create", creation(b"/open")));
+    let good_guesses = |path: &[u8]| {
+        let add_block =
+            |lease| call("addBlock", [field(1, path), field(2, WRITER), vec![0x28], varint(lease)].concat());
+        (1..200).filter(|lease| !ask(address, &add_block(*lease)).contains("Exception")).count()
+    };
+    assert_eq!((good_guesses(b"/open"), good_guesses(b"/.reserved/volumes/vol1/other/open")), (1, 0));
+}
+
 #[test]
 fn a_call_that_is_repeated_at_a_gateway_that_never_saw_it_succeeds_again() {
     let mut cluster = Cluster::single();
@@ -155,17 +215,13 @@ fn a_call_that_is_repeated_at_a_gateway_that_never_saw_it_succeeds_again() {
     let renames = |id, from: &[u8], to: &[u8]| {
         ask(&address, &numbered(id, "rename", [field(1, from), field(2, to)].concat())).ends_with("\x02\x08\x01")
     };
-    let opens =
-        |id, method, request: &[Vec<u8>]| !ask(&address, &numbered(id, method, request.concat())).contains("Exception");
-    // Not in place of another, in blocks of 512 bytes.
-    let rest = vec![0x20, 1, 0x28, 1, 0x30, 3, 0x38, 0x80, 4];
-    let client = b"writer";
+    let opens = |id, method, request| !ask(&address, &numbered(id, method, request)).contains("Exception");
     let outcomes = |first: i8| {
         [
             renames(first, b"/a", b"/c"),
             renames(first + 1, b"/b", b"/into"),
-            opens(first + 2, "create", &[field(1, b"/new"), field(2, &[8, 0]), field(3, client), rest.clone()]),
-            opens(first + 3, "append", &[field(1, b"/old"), field(2, client)]),
+            opens(first + 2, "create", creation(b"/new")),
+            opens(first + 3, "append", [field(1, b"/old"), field(2, WRITER)].concat()),
         ]
     };
     assert_eq!(outcomes(1), [true; 4]);

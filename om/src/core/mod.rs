@@ -80,7 +80,7 @@ use command::{Change, Command};
 pub use directories::Directories;
 pub(crate) use multipart::no_upload;
 pub(crate) use multipart_checksum::value_length as checksum_length;
-pub(crate) use secret::{USER_LENGTH_MAX, describe as describe_secret};
+pub(crate) use secret::describe as describe_secret;
 pub(crate) use shard::ShardMap;
 use tx::Tx;
 pub(crate) use tx::find_bucket;

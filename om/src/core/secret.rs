@@ -9,8 +9,6 @@ use crate::tables::encode;
 use crate::tables::identity::{self as rows, Kind};
 use crate::tables::secret::{self, SecretRow};
 
-/// LIMIT: bytes of a user's name.
-pub const USER_LENGTH_MAX: usize = 255;
 /// LIMIT: access keys of a user besides the first.
 const ACCESS_KEYS_MAX: usize = 10;
 

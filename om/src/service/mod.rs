@@ -29,6 +29,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
+use ozone_common::limits::USER_LENGTH_MAX;
 use ozone_common::telemetry::{Outcome, Record, audit};
 use ozone_common::token::TokenKey;
 use ozone_common::{Error, ErrorCode, RetryClass};
@@ -95,7 +96,7 @@ impl Context<'_> {
 
     /// The owner that a request names, or else the caller.
     pub fn owner(&self, named: String) -> Result<String, Error> {
-        if named.len() > crate::core::USER_LENGTH_MAX {
+        if named.len() > USER_LENGTH_MAX {
             return Err(Error::invalid(format!("an owner's name of {} bytes", named.len())));
         }
         Ok(if named.is_empty() { self.identity.user.clone() } else { named })

@@ -1,12 +1,13 @@
 //! S3 secrets.
 
 use bytes::Bytes;
+use ozone_common::limits::USER_LENGTH_MAX;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, Om, reply};
 use crate::core::command::{Command, Kind};
-use crate::core::{USER_LENGTH_MAX, describe_secret, identity, tenant};
+use crate::core::{describe_secret, identity, tenant};
 use crate::log::Log;
 use crate::tables;
 
