@@ -69,7 +69,7 @@ pub struct Config {
     pub lease_hard_limit: TimeSpan,
     /// How long a multipart upload may take; after that it is aborted. 0s = as long as it likes.
     pub upload_life: TimeSpan,
-    /// How long what is deleted over a filesystem stays in the trash at least; 0s = there is none.
+    /// How long what `ozone fs` and `ozone sh` delete stays in the trash at least; 0s = there is none.
     pub trash_interval: TimeSpan,
     /// What an empty folder is to become.
     #[serde(skip)] // a flag of the command
