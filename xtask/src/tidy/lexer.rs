@@ -34,6 +34,37 @@ pub(super) fn code_only(text: &str) -> String {
     out
 }
 
+/// Removes each item, field or statement under `#[cfg(test)]` from the output of [`code_only`], keeping line numbers.
+pub(super) fn without_test_items(code: &str) -> String {
+    let (mut out, mut rest) = (String::with_capacity(code.len()), code);
+    while let Some((before, after)) = rest.split_once("#[cfg(test)]") {
+        let (item, next) = after.split_at(end_of_item(after));
+        out.push_str(before);
+        out.extend(item.chars().filter(|c| *c == '\n'));
+        rest = next;
+    }
+    out + rest
+}
+
+/// Returns the length in bytes of the item, field, variant or statement at the start of `code`.
+fn end_of_item(code: &str) -> usize {
+    // These may contain commas outside brackets, in generics and `where` clauses. Otherwise a comma ends a field.
+    const KEYWORDS: [&str; 9] = ["fn", "impl", "struct", "enum", "trait", "type", "const", "static", "let"];
+    let mut depth = 0_u32;
+    for (at, c) in code.char_indices() {
+        match c {
+            '(' | '[' | '{' => depth += 1,
+            ')' | ']' | '}' if depth == 0 => return at,
+            '}' if depth == 1 => return at + 1,
+            ')' | ']' | '}' => depth -= 1,
+            ';' if depth == 0 => return at + 1,
+            ',' if depth == 0 && !words(&code[..at]).any(|word| KEYWORDS.contains(&word)) => return at + 1,
+            _ => {}
+        }
+    }
+    code.len()
+}
+
 /// Words (identifiers, keywords) of a line of code.
 pub(super) fn words(line: &str) -> impl Iterator<Item = &str> {
     line.split(|c| !is_word(c)).filter(|word| !word.is_empty())

@@ -1,6 +1,6 @@
 //! Rules about single files.
 
-use super::lexer::{code_only, words};
+use super::lexer::{code_only, without_test_items, words};
 
 // LIMIT: lines of a file of source. Files past ~600 lines should be split by topic long before.
 const LINES_MAX: usize = 900;
@@ -91,13 +91,10 @@ fn check_unsafe(path: &str, text: &str, code: &str) -> Vec<String> {
     findings
 }
 
-/// Tests inside a file of `core/` may use anything; they stand at its end.
+/// Items under `#[cfg(test)]` may use anything; all other code of the file is checked.
 fn check_core(path: &str, code: &str) -> Vec<String> {
     let mut findings = Vec::new();
-    for (number, line) in code.lines().enumerate() {
-        if line.trim_start().starts_with("#[cfg(test)]") {
-            break;
-        }
+    for (number, line) in without_test_items(code).lines().enumerate() {
         for (name, why) in NOT_IN_CORE {
             if words(line).any(|word| word == *name) {
                 findings.push(format!("{path}:{}: core must not use `{name}`: {why}", number + 1));
@@ -133,6 +130,22 @@ mod tests {
         check("om/src/core/key.rs", "// tokio\nlet brand = \"HashMap\"; use std::time::Duration;", &[]);
         check("om/src/core/key.rs", "fn f() {}\n#[cfg(test)]\nmod tests {\n  use std::collections::HashMap;\n}", &[]);
         check("om/src/service/key.rs", "use tokio::sync::mpsc;", &[]);
+    }
+
+    #[test]
+    fn code_after_a_test_item_is_checked() {
+        for item in [
+            "mod key_test;",
+            "use std::collections::{HashMap, HashSet};",
+            "const N: [HashSet<u8>; 2] = [a(), b()];",
+            "#[expect(x)] pub(crate) fn f<A, B>(a: A, b: [B; 2]) -> HashMap<A, B> { if a { tokio() } }",
+            "impl<A, B> T for S<A, B> where A: X, B: Y { fn f() { let s = \"}\"; rand() } }",
+            "mod tests { mod inner { use tokio; } use rand; }",
+        ] {
+            check("om/src/core/key.rs", &format!("#[cfg(test)]\n{item}\nuse tonic;"), &["key.rs:3: core must not"]);
+        }
+        let fields = "struct S {\n#[cfg(test)]\na: Instant,\nb: HashSet<u8>,\n#[cfg(test)]\nc: Instant\n}\nuse rand;";
+        check("om/src/core/key.rs", fields, &["key.rs:4", "key.rs:8"]);
     }
 
     #[test]
