@@ -69,12 +69,14 @@ fn describe(op: &Op) -> (&'static str, Needs) {
     }
 }
 
-fn authorise(needs: Needs, peer: &Peer, admins: &[String]) -> Result<()> {
+/// `user` is the call's user: the session layer lets only a peer that proved the cluster's secret name another user
+/// than its session's.
+fn authorise(needs: Needs, peer: &Peer, user: &str, admins: &[String]) -> Result<()> {
     let denied = |text: String| Err(Error::new(ErrorCode::PermissionDenied, text));
     match needs {
         Needs::Anyone => Ok(()),
-        Needs::Admin if admins.contains(&peer.user) => Ok(()),
-        Needs::Admin => denied(format!("user `{}` is no admin of the SCM", peer.user)),
+        Needs::Admin if !user.is_empty() && admins.iter().any(|admin| admin == user) => Ok(()),
+        Needs::Admin => denied(format!("user `{user}` is no admin of the SCM; admins are listed in `scm.admins`")),
         Needs::Om if peer.proven && peer.role == PeerRole::Om => Ok(()),
         Needs::Om => denied(format!("only the OM may ask this, not {:?}", peer.role)),
     }
@@ -91,7 +93,7 @@ impl Calls {
             // Before anything is judged by what was seen here. Nothing is audited: the leader will.
             self.require_leader().await?;
         }
-        let allowed = authorise(needs, &call.peer, &self.0.config.admins);
+        let allowed = authorise(needs, &call.peer, &call.user, &self.0.config.admins);
         let outcome = match allowed {
             Ok(()) => self.carry_out(op, &call).await,
             Err(error) => Err(error),
@@ -102,7 +104,11 @@ impl Calls {
             self.0.log.report_damage(&error.message);
         }
         if needs != Needs::Anyone {
-            let who = if call.peer.proven { format!("{:?}", call.peer.role) } else { call.user.clone() };
+            let who = if call.user.is_empty() || needs == Needs::Om && call.peer.proven {
+                format!("{:?}", call.peer.role)
+            } else {
+                call.user.clone()
+            };
             audit(&Record {
                 role: "scm",
                 who: &who,
@@ -190,10 +196,13 @@ mod tests {
         ];
         for op in &changes {
             let needs = describe(op).1;
-            assert!(authorise(needs, &peer(PeerRole::Om, true), &[]).is_ok());
-            assert!(authorise(needs, &peer(PeerRole::Om, false), &[]).is_err());
+            assert!(authorise(needs, &peer(PeerRole::Om, true), "root", &[]).is_ok());
+            assert!(authorise(needs, &peer(PeerRole::Om, false), "root", &[]).is_err());
             for role in [PeerRole::Client, PeerRole::Gateway, PeerRole::Datanode, PeerRole::Scm] {
-                assert_eq!(authorise(needs, &peer(role, true), &[]).unwrap_err().code, ErrorCode::PermissionDenied);
+                assert_eq!(
+                    authorise(needs, &peer(role, true), "root", &[]).unwrap_err().code,
+                    ErrorCode::PermissionDenied
+                );
             }
         }
         let reads = [
@@ -203,6 +212,17 @@ mod tests {
             Op::ListContainers(wire::ListContainers::default()),
             Op::Status(wire::Status::default()),
         ];
-        assert!(reads.iter().all(|op| authorise(describe(op).1, &peer(PeerRole::Client, false), &[]).is_ok()));
+        assert!(reads.iter().all(|op| authorise(describe(op).1, &peer(PeerRole::Client, false), "root", &[]).is_ok()));
+    }
+
+    #[test]
+    fn the_user_of_the_call_decides_on_admin_operations() {
+        // The session of a peer that proved the secret has no user.
+        let client = ClientId::from_bytes([1; 16]);
+        let peer = Peer { role: PeerRole::Gateway, client, proven: true, user: String::new(), address: None };
+        let admins = ["root".to_owned(), String::new()];
+        for (user, allowed) in [("root", true), ("alice", false), ("", false)] {
+            assert_eq!(authorise(Needs::Admin, &peer, user, &admins).is_ok(), allowed, "{user}");
+        }
     }
 }
