@@ -36,8 +36,8 @@ pub const PART_LENGTH_MIN: u64 = 5 << 20;
 pub const PUT_LENGTH_MAX: u64 = 5 << 30;
 /// Most bytes of an object: 50 TiB would fit 10,000 parts of 5 GiB; S3 says 5 TiB.
 pub const OBJECT_LENGTH_MAX: u64 = 5 << 40;
-/// Snapshots in a cluster, as in Ozone.
-pub const SNAPSHOT_COUNT_MAX: u64 = 10_000;
+/// Snapshots in a cluster: a month of daily snapshots of 33,000 buckets or directories.
+pub const SNAPSHOT_COUNT_MAX: u64 = 1_000_000;
 /// Buckets in a cluster, as in Ozone.
 pub const BUCKET_COUNT_MAX: u64 = 100_000;
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{self, IoSlice, IoSliceMut};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -64,7 +64,7 @@ pub trait Disk: Send + Sync + 'static {
         self.rename(&beside, path)?;
         self.sync_dir(path.parent().unwrap_or(Path::new("/")))
     }
-    /// Reads a small file whole.
+    /// Reads a small file whole. Needs only read permission, so it works on read-only files and mounts.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         let file = self.open(path, false)?;
         let mut bytes = vec![0; file.len()? as usize];
@@ -78,6 +78,9 @@ pub type FolderLock = Box<dyn std::any::Any + Send + Sync>;
 
 /// Name of the file that [`RealDisk`] locks in a folder.
 const LOCK_FILE: &str = "LOCK";
+/// Modes of the files and directories that [`RealDisk`] creates. They contain users' data and S3 secrets.
+const FILE_MODE: u32 = 0o600;
+const DIRECTORY_MODE: u32 = 0o700;
 
 /// An open file.
 ///
@@ -162,7 +165,7 @@ impl Disk for RealDisk {
             _ => Path::new(".").to_path_buf(),
         };
         let holders: Vec<_> = path.ancestors().skip(1).take_while(|folder| !folder.is_dir()).map(above).collect();
-        fs::create_dir_all(path)?;
+        fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path)?;
         for holder in holders {
             self.sync_dir(&holder)?;
         }
@@ -181,11 +184,17 @@ impl Disk for RealDisk {
         Ok(names)
     }
     fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn DiskFile>> {
-        let file = fs::OpenOptions::new().read(true).write(true).create(create).truncate(false).open(path)?;
+        let file =
+            fs::OpenOptions::new().read(true).write(true).create(create).truncate(false).mode(FILE_MODE).open(path)?;
         Ok(Arc::new(RealFile { file, direct: false }))
     }
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let file = fs::File::open(path)?;
+        let mut bytes = vec![0; file.metadata()?.len() as usize];
+        file.read_exact_at(&mut bytes, 0)?;
+        Ok(bytes)
+    }
     fn open_direct(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        use std::os::unix::fs::OpenOptionsExt;
         let mut options = fs::OpenOptions::new();
         options.read(true).write(true);
         let flags = rustix::fs::OFlags::DIRECT.bits() as i32;
@@ -236,7 +245,7 @@ impl Disk for RealDisk {
     fn lock(&self, folder: &Path) -> io::Result<FolderLock> {
         use rustix::fs::{FlockOperation, flock};
         let path = folder.join(LOCK_FILE);
-        let file = fs::OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
+        let file = fs::OpenOptions::new().write(true).create(true).truncate(false).mode(FILE_MODE).open(path)?;
         flock(&file, FlockOperation::NonBlockingLockExclusive)?;
         Ok(Box::new(Locked(file)))
     }
@@ -346,7 +355,30 @@ impl DiskFile for RealFile {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
+
+    #[test]
+    fn new_files_and_directories_are_private() {
+        let top = tempfile::tempdir().unwrap();
+        let folder = top.path().join("a/b");
+        RealDisk.create_dir_all(&folder).unwrap();
+        RealDisk.open(&folder.join("opened"), true).unwrap();
+        RealDisk.write_atomic(&folder.join("written"), b"secret").unwrap();
+        RealDisk.lock(&folder).unwrap();
+        for name in ["a", "a/b", "a/b/opened", "a/b/written", "a/b/LOCK"] {
+            assert_eq!(fs::metadata(top.path().join(name)).unwrap().permissions().mode() & 0o077, 0, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_written_is_read() {
+        // Not even root can open a running program for writing.
+        let path = std::env::current_exe().unwrap();
+        assert!(RealDisk.open(&path, false).is_err());
+        assert!(RealDisk.read(&path).unwrap().starts_with(b"\x7fELF"));
+    }
 
     #[test]
     fn a_lock_ends_with_its_guard_though_a_child_that_starts_shares_the_file() {

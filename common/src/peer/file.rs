@@ -40,7 +40,7 @@ pub enum SecretFileError {
         source: io::Error,
     },
     /// Others may read it.
-    #[error("the secret file `{}` has mode {mode:03o}: others can read it; run `chmod 600` on it, and make a new cluster if it was read", path.display())]
+    #[error("the secret file `{}` has mode {mode:03o}: others can read it; run `chmod 600` on it (or give it to root and the service's group with mode 440), and make a new cluster if it was read", path.display())]
     Exposed {
         /// Which file.
         path: PathBuf,
@@ -48,7 +48,7 @@ pub enum SecretFileError {
         mode: u32,
     },
     /// It belongs to somebody else, who could change it.
-    #[error("the secret file `{}` belongs to user {owner}, not to the user of this process", path.display())]
+    #[error("the secret file `{}` belongs to user {owner}, not to root or the user of this process", path.display())]
     Foreign {
         /// Which file.
         path: PathBuf,
@@ -102,22 +102,41 @@ pub fn write_private(path: &Path, bytes: &[u8]) -> Result<(), SecretFileError> {
 /// Reads a file with secrets in it, of at most `max` bytes.
 ///
 /// # Errors
-/// A file that others can read or that is not ours is refused.
+/// The file must be private to the user of this process, or belong to root and be readable by one group at most, which
+/// is how Kubernetes and `/etc` give a secret to a service.
 pub fn read_private(path: &Path, max: u64) -> Result<String, SecretFileError> {
     let io = |source| SecretFileError::Io { attempt: "read", path: path.to_owned(), source };
     let file = fs::File::open(path).map_err(io)?;
     let metadata = file.metadata().map_err(io)?; // of the open file: it cannot be exchanged in between
-    let mode = metadata.permissions().mode() & 0o777;
-    if mode & 0o077 != 0 {
-        return Err(SecretFileError::Exposed { path: path.to_owned(), mode });
-    }
-    if metadata.uid() != rustix::process::geteuid().as_raw() {
-        return Err(SecretFileError::Foreign { path: path.to_owned(), owner: metadata.uid() });
-    }
+    let process = Owner { user: rustix::process::geteuid().as_raw(), group: rustix::process::getegid().as_raw() };
+    let owner = Owner { user: metadata.uid(), group: metadata.gid() };
+    check_access(path, metadata.permissions().mode() & 0o777, owner, process)?;
     if metadata.len() > max {
         return Err(SecretFileError::Malformed { path: path.to_owned(), what: "it is longer than such files are" });
     }
     io::read_to_string(file).map_err(io)
+}
+
+/// The user and group of a file or process.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Owner {
+    user: u32,
+    group: u32,
+}
+
+/// Checks the mode and owner of a secret file against the process that reads it.
+fn check_access(path: &Path, mode: u32, owner: Owner, process: Owner) -> Result<(), SecretFileError> {
+    const ROOT: u32 = 0;
+    // A writable file in the reader's own name and group got its group bit from a umask, not from an administrator.
+    let is_shared_by_root = owner.user == ROOT && (owner != process || mode & 0o200 == 0);
+    let forbidden = if is_shared_by_root { 0o037 } else { 0o077 };
+    if mode & forbidden != 0 {
+        return Err(SecretFileError::Exposed { path: path.to_owned(), mode });
+    }
+    if owner.user != process.user && owner.user != ROOT {
+        return Err(SecretFileError::Foreign { path: path.to_owned(), owner: owner.user });
+    }
+    Ok(())
 }
 
 /// Reads the file.
@@ -187,5 +206,28 @@ mod tests {
             assert!(error.contains(what) && !error.contains(&key), "{text}: {error}");
         }
         assert!(matches!(load_secret(&folder.path().join("absent")), Err(SecretFileError::Io { .. })));
+    }
+
+    #[test]
+    fn root_may_share_a_secret_with_one_group() {
+        let id = |user, group| Owner { user, group };
+        let (root, service) = (id(0, 0), id(1000, 1000));
+        for (mode, owner, process, allowed) in [
+            (0o400, service, service, true),
+            (0o440, id(0, 1000), service, true),
+            (0o640, id(0, 1000), service, true),
+            (0o440, id(0, 1000), root, true),
+            (0o440, root, root, true),
+            (0o640, root, id(1000, 0), true),
+            (0o640, root, root, false),
+            (0o660, id(0, 1000), service, false),
+            (0o444, root, service, false),
+            (0o440, service, service, false),
+            (0o440, id(1001, 1000), service, false),
+            (0o600, service, root, false),
+        ] {
+            let outcome = check_access(Path::new("secret"), mode, owner, process);
+            assert_eq!(outcome.is_ok(), allowed, "{mode:o} {}:{} as {}", owner.user, owner.group, process.user);
+        }
     }
 }

@@ -233,7 +233,7 @@ mod tests {
     fn lines_reach_the_file_soon_and_in_order() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("audit.log");
-        start_file(RotatingFile::open(&path).unwrap());
+        start_file(RotatingFile::open(&path, 4).unwrap());
         let write = |n: u32| {
             let (resource, outcome) = (format!("/{n}"), Outcome::Success);
             audit(&Record { role: "om", who: "u", op: "TEST", resource: &resource, outcome, request_id: "r" });

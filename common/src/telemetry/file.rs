@@ -5,26 +5,27 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-// LIMIT: bytes of one file, and how many older ones are kept beside it (`.1` is the newest).
+// LIMIT: bytes of one file.
 const FILE_LENGTH_MAX: u64 = 64 << 20;
-const OLDER_FILES_MAX: u32 = 4;
 
 pub(super) struct RotatingFile {
     path: PathBuf,
     file: File,
     length: u64,
     length_max: u64,
+    /// Number of rotated files that are kept; `.1` is the newest.
+    rotated_max: u32,
 }
 
 impl RotatingFile {
-    pub(super) fn open(path: &Path) -> io::Result<Self> {
-        Self::with_limit(path, FILE_LENGTH_MAX)
+    pub(super) fn open(path: &Path, rotated_max: u32) -> io::Result<Self> {
+        Self::with_limit(path, FILE_LENGTH_MAX, rotated_max)
     }
 
-    fn with_limit(path: &Path, length_max: u64) -> io::Result<Self> {
+    fn with_limit(path: &Path, length_max: u64, rotated_max: u32) -> io::Result<Self> {
         let file = open_append(path)?;
         let length = file.metadata()?.len();
-        Ok(Self { path: path.to_owned(), file, length, length_max })
+        Ok(Self { path: path.to_owned(), file, length, length_max, rotated_max })
     }
 
     /// Appends whole lines.
@@ -45,15 +46,22 @@ impl RotatingFile {
             return Ok(());
         }
         let numbered = |n: u32| PathBuf::from(format!("{}.{n}", self.path.display()));
-        for n in (1..OLDER_FILES_MAX).rev() {
+        let first_free = (1..self.rotated_max).find(|n| !numbered(*n).exists()).unwrap_or(self.rotated_max);
+        for n in (1..first_free).rev() {
             match std::fs::rename(numbered(n), numbered(n + 1)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
         }
         std::fs::rename(&self.path, numbered(1))?;
+        // The new file inherits the mode, so that read access given to a log collector's group survives rotation.
+        let permissions = self.file.metadata()?.permissions();
         self.file = open_append(&self.path)?;
         self.length = 0;
+        if let Err(error) = self.file.set_permissions(permissions) {
+            // Not through `tracing`, which is writing to this file.
+            eprintln!("failed to copy the mode of the rotated log to `{}`: {error}", self.path.display());
+        }
         Ok(())
     }
 }
@@ -75,7 +83,7 @@ mod tests {
     fn a_full_file_moves_aside_and_the_oldest_goes() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("logs/audit.log");
-        let mut file = RotatingFile::with_limit(&path, 10).unwrap();
+        let mut file = RotatingFile::with_limit(&path, 10, 4).unwrap();
         for line in ["aaaaaaaa\n", "b\n", "c\n", "dddddddd\n", "eeeeeeee\n", "ffffffff\n", "gggggggg\n"] {
             file.append(line.as_bytes()).unwrap();
         }
@@ -85,12 +93,27 @@ mod tests {
         assert_eq!(read("audit.log.4").as_deref(), Some("b\nc\n"), "lines that fit together stay together");
         assert_eq!(read("audit.log.5"), None);
         drop(file);
-        let mut file = RotatingFile::with_limit(&path, 100).unwrap();
+        let mut file = RotatingFile::with_limit(&path, 100, 4).unwrap();
         file.append(b"h\n").unwrap();
         assert_eq!(read("audit.log").as_deref(), Some("gggggggg\nh\n"), "an existing file is appended to");
         std::fs::remove_file(&path).unwrap();
         file.append(&[b'i'; 100]).unwrap();
         assert_eq!(read("audit.log").map(|text| text.len()), Some(100), "it is made again");
         assert_eq!(read("audit.log.1").as_deref(), Some("ffffffff\n"), "and no older one goes for it");
+    }
+
+    #[test]
+    fn the_configured_number_of_files_is_kept_with_their_mode() {
+        use std::os::unix::fs::PermissionsExt;
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("audit.log");
+        let mut file = RotatingFile::with_limit(&path, 1, 7).unwrap();
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o660)).unwrap();
+        for line in 0..20 {
+            file.append(format!("{line}\n").as_bytes()).unwrap();
+        }
+        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 8);
+        assert_eq!(std::fs::read_to_string(folder.path().join("audit.log.7")).unwrap(), "12\n");
+        assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o660);
     }
 }

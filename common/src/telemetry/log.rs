@@ -18,17 +18,19 @@ use super::file::RotatingFile;
 pub struct TelemetryConfig {
     /// What is logged, in the words of `RUST_LOG`: `info,ozone_om=debug`. The variable `RUST_LOG` wins where it is set.
     pub log_filter: String,
-    /// Where logs go; stderr where absent. The file starts anew at 64 MiB, and four older ones are kept.
+    /// Where logs go; stderr where absent. The file is rotated at 64 MiB.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_file: Option<PathBuf>,
     /// Where audit lines go; among the logs, under the target `audit`, where absent. Starts anew as the log file does.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub audit_file: Option<PathBuf>,
+    /// How many rotated files are kept, of the log and of the audit trail each; at least one is always kept.
+    pub rotated_files: u32,
 }
 
 impl Default for TelemetryConfig {
     fn default() -> Self {
-        Self { log_filter: "info".into(), log_file: None, audit_file: None }
+        Self { log_filter: "info".into(), log_file: None, audit_file: None, rotated_files: 4 }
     }
 }
 
@@ -68,8 +70,10 @@ pub fn init(config: &TelemetryConfig) -> Result<(), TelemetryError> {
         filter.push_str(",audit=off"); // the lines have a file of their own
     }
     let parsed = EnvFilter::builder().parse(&filter).map_err(|source| TelemetryError::Filter { filter, source })?;
-    let open =
-        |path: &PathBuf| RotatingFile::open(path).map_err(|source| TelemetryError::Open { path: path.clone(), source });
+    let open = |path: &PathBuf| {
+        RotatingFile::open(path, config.rotated_files)
+            .map_err(|source| TelemetryError::Open { path: path.clone(), source })
+    };
     let log_file = config.log_file.as_ref().map(open).transpose()?;
     let audit_file = config.audit_file.as_ref().map(open).transpose()?;
     STARTED.set(()).map_err(|()| TelemetryError::Twice)?;

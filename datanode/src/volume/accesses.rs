@@ -90,6 +90,10 @@ impl Disk for Watched {
     fn open_direct(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         self.file(|| self.disk.open_direct(path))
     }
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let _access = self.accesses.begin();
+        self.disk.read(path)
+    }
     fn exists(&self, path: &Path) -> bool {
         let _access = self.accesses.begin();
         self.disk.exists(path)
