@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use ozone_common::checksum::crc32c;
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_proto::consensus::v1::{Group, GroupCommand};
 use ozone_proto::om::v1::{self as om, OmRequest, OmResponse, om_request, om_response};
@@ -93,7 +94,9 @@ impl Client {
         let response = self.inner.om.call(request.encode_to_vec().into(), &ctx.options()).await?;
         let response = OmResponse::decode(response)
             .map_err(|error| Error::internal(format!("the OM's answer does not decode: {error}")))?;
-        response.op.ok_or_else(|| Error::internal("the OM's answer is empty"))
+        let op = response.op.ok_or_else(|| Error::internal("the OM's answer is empty"))?;
+        verify_inline(&op)?;
+        Ok(op)
     }
 
     /// [`Client::acquire_grant`] whose caller handles every refusal.
@@ -108,6 +111,20 @@ impl Client {
             _ => Err(unexpected("AcquireGrant")),
         }
     }
+}
+
+/// Verifies the inline bytes of a response. Every reader gets its inline bytes through here.
+fn verify_inline(response: &om_response::Op) -> Result<(), Error> {
+    let (bytes, crc) = match response {
+        om_response::Op::KeyFound(found) => (&found.inline, found.inline_crc32c),
+        om_response::Op::FileOpened(opened) => (&opened.inline, opened.inline_crc32c),
+        _ => return Ok(()),
+    };
+    if crc.is_some_and(|crc| crc != crc32c(bytes)) {
+        let message = "read failed: the inline bytes were corrupted on their way from the OM; read the object again";
+        return Err(Error::new(ErrorCode::Corrupt, message));
+    }
+    Ok(())
 }
 
 fn unexpected(op: &str) -> Error {
@@ -278,4 +295,32 @@ operations! {
     add_shard: AddShard => ShardMap(om::ShardMap);
     /// The state of the OM.
     om_status: Status => Status(om::StatusReply);
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::Written;
+
+    #[test]
+    fn inline_bytes_are_sent_and_received_under_their_checksum() {
+        let (bytes, crc) = (Bytes::from("value"), crc32c(b"value"));
+        let written = Written { length: 5, inline: Some(bytes), crc32c: crc, ..Written::default() };
+        let (commit, _hold) = written.into_commit(om::CommitKey::default());
+        assert_eq!(commit.inline_crc32c, Some(crc));
+        // A second commit of the same request in blocks has no inline checksum.
+        assert_eq!(Written::default().into_commit(commit).0.inline_crc32c, None);
+
+        for (bytes, inline_crc32c, expected) in
+            [("value", Some(crc), None), ("valuE", Some(crc), Some(ErrorCode::Corrupt)), ("value", None, None)]
+        {
+            let found = om::KeyFound { inline: bytes.into(), inline_crc32c, ..Default::default() };
+            let opened = om::FileOpened { inline: bytes.into(), inline_crc32c, ..Default::default() };
+            for response in [om_response::Op::KeyFound(found), om_response::Op::FileOpened(opened)] {
+                assert_eq!(verify_inline(&response).err().map(|error| error.code), expected, "{response:?}");
+            }
+        }
+    }
 }

@@ -277,7 +277,7 @@ impl FileWriter {
     ) -> Result<(), Error> {
         let (replaces, replaced) = instead.unwrap_or_default();
         let offset = self.synced - replaced;
-        let Written { length, blocks, grants, inline, crc32c: _, hold: _hold } = written.unwrap_or_default();
+        let Written { length, blocks, grants, inline, crc32c, hold: _hold } = written.unwrap_or_default();
         let request = om::SyncFile {
             bucket: self.bucket.address.clone(),
             lease: self.lease,
@@ -286,6 +286,7 @@ impl FileWriter {
             blocks,
             grants,
             is_inline: inline.is_some(),
+            inline_crc32c: inline.is_some().then_some(crc32c),
             inline: inline.unwrap_or_default(),
             close,
             anew: self.anew,

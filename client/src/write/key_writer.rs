@@ -40,9 +40,10 @@ pub struct Written {
 impl Written {
     /// `request`, which says the rest, with these bytes; the hold is to be kept until it is answered.
     pub fn into_commit(self, request: om::CommitKey) -> (om::CommitKey, Hold) {
-        let Self { length, blocks, grants, inline, crc32c: _, hold } = self;
+        let Self { length, blocks, grants, inline, crc32c, hold } = self;
+        let inline_crc32c = inline.is_some().then_some(crc32c);
         let (is_inline, inline) = (inline.is_some(), inline.unwrap_or_default());
-        (om::CommitKey { length, blocks, grants, is_inline, inline, ..request }, hold)
+        (om::CommitKey { length, blocks, grants, is_inline, inline, inline_crc32c, ..request }, hold)
     }
 }
 

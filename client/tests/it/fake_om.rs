@@ -225,7 +225,7 @@ impl FakeOm {
             }
             om_request::Op::OpenFile(request) => {
                 self.state.lock().holders.push(request.holder);
-                Ok(om_response::Op::FileOpened(FileOpened { info: Some(KeyInfo::default()), inline: Bytes::new() }))
+                Ok(om_response::Op::FileOpened(FileOpened { info: Some(KeyInfo::default()), ..FileOpened::default() }))
             }
             om_request::Op::SyncFile(request) => {
                 self.state.lock().closed += usize::from(request.close);

@@ -21,7 +21,7 @@ use super::claim::claim;
 use super::command::{Address, Data, Need, Object, OpenFile, OpenMode, SyncFile};
 use super::condition::no_key;
 use super::history::directory_path;
-use super::key::More;
+use super::key::{More, Stored};
 use super::list::page_limit;
 use super::place::{Entry, find, require_directory};
 use super::read::key_info;
@@ -105,12 +105,9 @@ fn is_opened_by(view: &dyn Read, bucket: BucketId, row: &KeyRow, call: u64) -> R
 
 /// An open file, for its writer.
 fn describe(view: &dyn Read, bucket: &BucketRow, path: &KeyName, row: &KeyRow) -> Result<Op, Stop> {
-    let inline = match row.inline_copies {
-        0 => None,
-        _ => view.get(value::TABLE, &value::key(BucketId(bucket.id), row.generation))?,
-    };
+    let (inline, inline_crc32c) = value::get(view, BucketId(bucket.id), row)?.unzip();
     let info = Some(key_info(path.to_shared(), row, bucket, true));
-    Ok(Op::FileOpened(om::FileOpened { info, inline: inline.unwrap_or_default() }))
+    Ok(Op::FileOpened(om::FileOpened { info, inline: inline.unwrap_or_default(), inline_crc32c }))
 }
 
 /// The file of a lease, by where it is now.
@@ -177,7 +174,7 @@ pub(super) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, Stop> {
             };
             let replication = was.replication();
             tx.replace_entry(id, &place, &KeyRow { lease: 0, ..was })?;
-            let (slices, inline_copies) =
+            let Stored { slices, inline_copies, inline_crc32c } =
                 tx.take_data(&bucket, replication, sync.holder, sync.data, sync.length, sync.members)?;
             let (generation, upload) = (tx.stamp.sequence, Bytes::new());
             row = KeyRow {
@@ -187,6 +184,7 @@ pub(super) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, Stop> {
                 length: sync.length,
                 slices,
                 inline_copies,
+                inline_crc32c,
                 upload,
                 shown: 0,
                 ..facts

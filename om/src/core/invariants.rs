@@ -313,7 +313,11 @@ impl Check {
         }
         if row.inline_copies != 0 {
             let at = value::key(bucket, row.generation);
-            sum += view.get(value::TABLE, &at)?.map_or(0, |bytes| bytes.len() as u64);
+            let bytes = view.get(value::TABLE, &at)?.unwrap_or_default();
+            if row.inline_crc32c.is_some_and(|crc| crc != ozone_common::checksum::crc32c(&bytes)) {
+                self.broken.push(format!("inline value {at:02x?} does not match its checksum"));
+            }
+            sum += bytes.len() as u64;
             self.values.insert(at);
         }
         if !row.upload.is_empty() {

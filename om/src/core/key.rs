@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use ozone_common::acl::Right;
+use ozone_common::checksum::crc32c;
 use ozone_common::id::{BucketId, ClientId};
 use ozone_common::limits::{DELETE_KEYS_MAX, OBJECT_LENGTH_MAX};
 use ozone_common::name::KeyName;
@@ -47,7 +48,7 @@ pub(super) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, Stop> {
         return Err(Error::new(ErrorCode::TooLarge, message).into());
     }
     let replication = commit.facts.replication.unwrap_or_else(|| key::replication_of(bucket.replication));
-    let (slices, inline_copies) =
+    let Stored { slices, inline_copies, inline_crc32c } =
         tx.take_data(&bucket, replication, commit.holder, commit.data, commit.length, commit.members)?;
     let row = KeyRow {
         generation: tx.stamp.sequence,
@@ -61,6 +62,7 @@ pub(super) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, Stop> {
         attributes: commit.facts.attributes,
         checksum: commit.facts.checksum,
         inline_copies,
+        inline_crc32c,
         upload: Bytes::new(),
         owner: if commit.owner == bucket.owner { String::new() } else { commit.owner },
         replication: key::replication_number(replication),
@@ -121,6 +123,14 @@ pub(super) struct More<'a> {
     pub replaces: usize,
 }
 
+/// The fields of a [`KeyRow`] that locate its bytes.
+#[derive(Default)]
+pub(super) struct Stored {
+    pub slices: Vec<Slice>,
+    pub inline_copies: u32,
+    pub inline_crc32c: Option<u32>,
+}
+
 impl Tx<'_> {
     /// Writes the row of a key behind whose bytes others go. Their checksum joins the key's, where that can be.
     ///
@@ -169,7 +179,7 @@ impl Tx<'_> {
     ///
     /// # Errors
     /// As [`claim`]; `InvalidArgument`, `TooLarge`: inline bytes of another length, or more than the bucket takes.
-    pub fn take_data(
+    pub(super) fn take_data(
         &mut self,
         bucket: &BucketRow,
         replication: Replication,
@@ -177,11 +187,11 @@ impl Tx<'_> {
         data: Data,
         length: u64,
         members: u32,
-    ) -> Result<(Vec<Slice>, u32), Stop> {
+    ) -> Result<Stored, Stop> {
         match data {
             Data::Blocks { blocks, grants } => {
                 claim(self, holder, replication, &grants, &blocks, length)?;
-                Ok((key::slices(&blocks, length), 0))
+                Ok(Stored { slices: key::slices(&blocks, length), ..Stored::default() })
             }
             Data::Inline(bytes) => {
                 let most = read::inline_max_of(self.settings.inline_max, bucket, replication, members);
@@ -194,11 +204,12 @@ impl Tx<'_> {
                     return Err(Error::new(ErrorCode::TooLarge, message).into());
                 }
                 if bytes.is_empty() {
-                    return Ok((Vec::new(), 0));
+                    return Ok(Stored::default());
                 }
                 let at = value::key(BucketId(bucket.id), self.stamp.sequence);
+                let inline_crc32c = Some(crc32c(&bytes));
                 self.batch.put(value::TABLE, at.to_vec(), bytes);
-                Ok((Vec::new(), members.max(1)))
+                Ok(Stored { slices: Vec::new(), inline_copies: members.max(1), inline_crc32c })
             }
         }
     }

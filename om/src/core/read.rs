@@ -137,6 +137,8 @@ pub(crate) struct Found {
     pub blocks: Vec<(BlockId, common::Block, u64)>,
     /// The bytes, where they are inline and data is wanted.
     pub inline: Option<Bytes>,
+    /// CRC32C of `inline`.
+    pub inline_crc32c: Option<u32>,
 }
 
 /// A key's row with its bucket's.
@@ -250,17 +252,11 @@ pub(crate) fn describe_key(view: &dyn Read, name: &KeyName, at: &KeyAt, want_dat
     if want_data {
         add(row.blocks()?);
     }
-    let inline = if want_data && row.inline_copies != 0 {
-        let bytes = view.get(value::TABLE, &value::key(id, row.generation))?;
-        let bytes = bytes.filter(|bytes| bytes.len() as u64 == row.length);
-        Some(bytes.ok_or_else(|| corrupt(value::TABLE, "an inline value is missing or of another length"))?)
-    } else {
-        None
-    };
+    let (inline, inline_crc32c) = if want_data { value::get(view, id, row)?.unzip() } else { (None, None) };
     if want_data && inline.is_none() && offset != row.length {
         return Err(corrupt(key::TABLE, "blocks that are not as long as their key").into());
     }
-    Ok(Found { settings: bucket.settings, info, blocks, inline })
+    Ok(Found { settings: bucket.settings, info, blocks, inline, inline_crc32c })
 }
 
 /// Finds many keys of a bucket; those that are not there are left empty.

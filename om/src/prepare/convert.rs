@@ -302,10 +302,20 @@ pub fn name(name: &str, of: &str) -> Result<(), Error> {
 /// The bytes of a commit.
 ///
 /// # Errors
-/// `InvalidArgument`: both blocks and inline bytes.
-pub fn data(blocks: Vec<Block>, ids: Vec<u64>, inline: Bytes, is_inline: bool) -> Result<Data, Error> {
+/// `InvalidArgument`: both blocks and inline bytes. `ChecksumMismatch`: the inline bytes do not match the writer's `crc`.
+pub fn data(
+    blocks: Vec<Block>,
+    ids: Vec<u64>,
+    inline: Bytes,
+    is_inline: bool,
+    crc: Option<u32>,
+) -> Result<Data, Error> {
     match is_inline {
         true if !blocks.is_empty() => Err(Error::invalid("a commit has blocks or inline bytes, not both")),
+        true if crc.is_some_and(|crc| crc != ozone_common::checksum::crc32c(&inline)) => Err(Error::new(
+            ozone_common::ErrorCode::ChecksumMismatch,
+            "commit refused: the inline bytes were corrupted on their way to the OM; write the object again",
+        )),
         true => Ok(Data::Inline(inline)),
         false if !inline.is_empty() => Err(Error::invalid("inline bytes in a commit that says it has none")),
         false => Ok(Data::Blocks { blocks, grants: grants(ids) }),

@@ -40,7 +40,13 @@ impl<L: Log> Om<L> {
             key: convert::key(request.key)?,
             length: request.length,
             facts: Facts { attributes: convert::new_attributes(request.attributes)?, ..convert::facts(request.meta)? },
-            data: convert::data(request.blocks, request.grants, request.inline, request.is_inline)?,
+            data: convert::data(
+                request.blocks,
+                request.grants,
+                request.inline,
+                request.is_inline,
+                request.inline_crc32c,
+            )?,
             event: convert::origin(request.origin)?,
             append: request.append,
             conditions: convert::conditions(request.conditions)?,
@@ -54,11 +60,11 @@ impl<L: Log> Om<L> {
         let key = convert::key(std::mem::take(&mut request.key))?;
         self.log.read_barrier().await?;
         let found = self.find(address, key, &request).await?;
-        let Found { settings, info, mut blocks, inline } = found;
+        let Found { settings, info, mut blocks, inline, inline_crc32c } = found;
         let encryption = info.meta.as_ref().and_then(|meta| meta.encryption.as_ref());
         let overhead = encryption.map_or(0, |encryption| encryption.overhead);
         keep_range(&mut blocks, request.data_offset, request.data_length, overhead);
-        let mut answer = om::KeyFound { info: Some(info), settings, ..Default::default() };
+        let mut answer = om::KeyFound { info: Some(info), settings, inline_crc32c, ..Default::default() };
         if let Some(bytes) = inline {
             answer.inline = bytes;
             answer.is_inline = true;

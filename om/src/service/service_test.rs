@@ -396,6 +396,26 @@ async fn locations_are_cached_refreshed_on_demand_and_survive_an_scm_that_is_awa
 }
 
 #[tokio::test]
+async fn inline_values_are_verified_on_commit_and_returned_with_their_checksum() {
+    let it = setup(1000, |_| {});
+    it.bucket().await;
+    it.om.log.members.store(3, Ordering::SeqCst);
+    let crc = ozone_common::checksum::crc32c(b"hello");
+    let commit = |inline: &'static str| {
+        let (bucket, inline, inline_crc32c) = (address(), inline.into(), Some(crc));
+        let commit = om::CommitKey { bucket, key: "k".into(), length: 5, is_inline: true, ..Default::default() };
+        it.call(Op::CommitKey(om::CommitKey { inline, inline_crc32c, ..commit }))
+    };
+    assert_eq!(code(commit("hellO").await), ErrorCode::ChecksumMismatch);
+    assert_eq!(code(it.get("k", false).await), ErrorCode::KeyNotFound);
+    commit("hello").await.unwrap();
+    assert_eq!(it.get("k", false).await.unwrap().inline_crc32c, Some(crc));
+    let sync = om::SyncFile { bucket: address(), length: 5, is_inline: true, close: true, ..Default::default() };
+    let sync = om::SyncFile { inline: "hellO".into(), inline_crc32c: Some(crc), ..sync };
+    assert_eq!(code(it.call(Op::SyncFile(sync)).await), ErrorCode::ChecksumMismatch);
+}
+
+#[tokio::test]
 async fn inline_values_travel_in_the_commit_where_the_group_or_the_bucket_allows() {
     let it = setup(1000, |_| {});
     assert_eq!(it.bucket().await.inline_max, 0, "one member is not two copies");

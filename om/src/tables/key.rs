@@ -18,7 +18,7 @@ use super::acl::AclRow;
 /// The table.
 pub const TABLE: Table = Table("key");
 
-/// Tags 1–26 in use.
+/// Tags 1–28 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyRow {
     /// Number of the command that made it.
@@ -99,6 +99,13 @@ pub struct KeyRow {
     /// Names the concat that appended to it last; 0 = none did, or it was truncated since.
     #[prost(fixed64, tag = "26")]
     pub last_concat: u64,
+    /// CRC32C of the inline value. Absent if the bytes are not inline, and in rows written before it was stored.
+    #[prost(fixed32, optional, tag = "27")]
+    pub inline_crc32c: Option<u32>,
+    /// No row between this one and that name is as old as a snapshot that predates this row. Empty = up to the end of
+    /// the bucket. See `core::skip`.
+    #[prost(bytes = "bytes", optional, tag = "28")]
+    pub skip_to: Option<Bytes>,
 }
 
 /// Mode, group, time of access, extended attributes and size of blocks. Tags 1–5 in use.

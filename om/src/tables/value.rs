@@ -2,8 +2,13 @@
 //!
 //! The key names the generation, not the object's key, so that a reader who holds a key row finds exactly its bytes.
 
+use bytes::Bytes;
+use ozone_common::checksum::crc32c;
 use ozone_common::id::BucketId;
-use ozone_kvstore::Table;
+use ozone_kvstore::{Read, Result, Table};
+
+use super::corrupt;
+use super::key::KeyRow;
 
 /// The table.
 pub const TABLE: Table = Table("value");
@@ -14,4 +19,50 @@ pub fn key(bucket: BucketId, generation: u64) -> [u8; 16] {
     key[..8].copy_from_slice(&bucket.get().to_be_bytes());
     key[8..].copy_from_slice(&generation.to_be_bytes());
     key
+}
+
+/// Returns the verified inline value of a key row with its CRC32C, or `None` if the key's bytes are not inline.
+///
+/// # Errors
+/// `Corrupt` if the value is missing or does not match the row's length and checksum.
+pub fn get(view: &dyn Read, bucket: BucketId, row: &KeyRow) -> Result<Option<(Bytes, u32)>> {
+    if row.inline_copies == 0 {
+        return Ok(None);
+    }
+    let bytes = view.get(TABLE, &key(bucket, row.generation))?.filter(|bytes| bytes.len() as u64 == row.length);
+    let bytes = bytes.ok_or_else(|| corrupt(TABLE, "an inline value is missing or of another length"))?;
+    let crc = crc32c(&bytes);
+    if row.inline_crc32c.is_some_and(|stored| stored != crc) {
+        return Err(corrupt(TABLE, "an inline value does not match the checksum in its key's row"));
+    }
+    Ok(Some((bytes, crc)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use ozone_common::env::mem_disk::MemDisk;
+    use ozone_kvstore::mem::MemStore;
+    use ozone_kvstore::{Batch, Store};
+
+    use super::*;
+
+    #[test]
+    fn a_value_must_match_its_row_and_a_row_without_checksum_still_reads() {
+        let store = MemStore::new(Arc::new(MemDisk::new()), crate::tables::TABLES);
+        let (bucket, crc) = (BucketId(7), crc32c(b"hello"));
+        let mut batch = Batch::new();
+        batch.put(TABLE, key(bucket, 1).to_vec(), &b"hello"[..]);
+        batch.put(TABLE, key(bucket, 2).to_vec(), &b"hellO"[..]);
+        store.write(&batch).unwrap();
+        let read = |generation, inline_crc32c| {
+            get(&store, bucket, &KeyRow { generation, length: 5, inline_copies: 3, inline_crc32c, ..KeyRow::default() })
+        };
+        assert_eq!(read(1, Some(crc)).unwrap(), Some(("hello".into(), crc)));
+        assert_eq!(read(1, None).unwrap(), Some(("hello".into(), crc)));
+        for generation in [2, 3] {
+            assert!(matches!(read(generation, Some(crc)), Err(ozone_kvstore::Error::Corrupt { .. })), "{generation}");
+        }
+    }
 }
