@@ -17,6 +17,7 @@ use ozone_consensus::executor::Stamp;
 use ozone_kvstore::{Direction, Read, Result, Rows, Table};
 use parking_lot::Mutex;
 
+use super::gaps::Gaps;
 use super::place::{Directory, innermost};
 use crate::tables::key;
 
@@ -32,9 +33,9 @@ struct Known {
     directories: BTreeMap<Bytes, (u64, Arc<Directory>)>,
 }
 
-/// See the module.
+/// The cache of directories. The same views use the cache of gaps in snapshots, so it is kept here too.
 #[derive(Default)]
-pub struct Directories(Mutex<Known>);
+pub struct Directories(Mutex<Known>, Gaps);
 
 impl std::fmt::Debug for Directories {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -46,6 +47,10 @@ impl Directories {
     /// A view with this cache beside it.
     pub fn beside<'a>(&'a self, view: &'a dyn Read) -> Beside<'a> {
         Beside { view, directories: self }
+    }
+
+    pub(super) fn gaps(&self) -> &Gaps {
+        &self.1
     }
 
     /// A command begins. Forgets everything where the last ones did not come to be: in another term than theirs, or where their numbers are given out again,

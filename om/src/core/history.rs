@@ -7,10 +7,11 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
-use ozone_kvstore::{Read, prefix_end};
+use ozone_kvstore::Read;
 
-use super::Stop;
+use super::snapshot_scan::SnapshotScan;
 use super::tx::Tx;
+use super::{Stop, skip};
 use crate::tables::bucket;
 use crate::tables::key::{self, KeyRow};
 use crate::tables::past::{self, DirectoryRow, PastRow};
@@ -48,6 +49,9 @@ pub(crate) fn entries<'a>(
     from: Bound<&[u8]>,
     moment: Moment,
 ) -> Result<Entries<'a>, Stop> {
+    if let Some(snapshot) = moment {
+        return Ok(Box::new(SnapshotScan::new(view, bucket, prefix, from, snapshot)?));
+    }
     let row_key = |name: &[u8]| key::key(bucket, name);
     let (start, whole) = (map(from, row_key), row_key(prefix));
     let rows = view.scan_prefix(key::TABLE, &whole, as_ref(&start))?;
@@ -55,27 +59,7 @@ pub(crate) fn entries<'a>(
         let (row_key, value) = entry?;
         Ok((row_key.slice(8..), decode::<KeyRow>(key::TABLE, value)?))
     });
-    let Some(moment) = moment else { return Ok(Box::new(current)) };
-    let current = current.filter(move |entry: &Result<(Bytes, KeyRow), Stop>| {
-        entry.as_ref().map_or(true, |(_, row)| row.since() <= moment)
-    });
-    let start = match from {
-        Bound::Included(name) => Bound::Included(past::prefix(bucket, name)),
-        // Behind all rows of that name.
-        Bound::Excluded(name) => prefix_end(&past::prefix(bucket, name)).map_or(Bound::Unbounded, Bound::Included),
-        Bound::Unbounded => Bound::Unbounded,
-    };
-    let rows = view.scan_prefix(past::TABLE, &past::beginning(bucket, prefix), as_ref(&start))?;
-    let before = rows.filter_map(move |entry| {
-        let shown = || -> Result<Option<(Bytes, KeyRow)>, Stop> {
-            let (row_key, value) = entry?;
-            let PastRow { row, removed, .. } = decode(past::TABLE, value)?;
-            let row = row.filter(|row| row.since() <= moment && moment < removed);
-            row.map(|row| Ok((past::split(&row_key)?.0, row))).transpose()
-        };
-        shown().transpose()
-    });
-    Ok(Box::new(Merged { current: current.peekable(), before: before.peekable() }))
+    Ok(Box::new(current))
 }
 
 fn map<T: AsRef<[u8]>>(bound: Bound<&[u8]>, with: impl Fn(&[u8]) -> T) -> Bound<T> {
@@ -91,28 +75,6 @@ fn as_ref<T: AsRef<[u8]>>(bound: &Bound<T>) -> Bound<&[u8]> {
         Bound::Included(key) => Bound::Included(key.as_ref()),
         Bound::Excluded(key) => Bound::Excluded(key.as_ref()),
         Bound::Unbounded => Bound::Unbounded,
-    }
-}
-
-/// Two listings in order, in which no name is twice.
-struct Merged<A: Iterator, B: Iterator> {
-    current: std::iter::Peekable<A>,
-    before: std::iter::Peekable<B>,
-}
-
-impl<A, B> Iterator for Merged<A, B>
-where
-    A: Iterator<Item = Result<(Bytes, KeyRow), Stop>>,
-    B: Iterator<Item = Result<(Bytes, KeyRow), Stop>>,
-{
-    type Item = Result<(Bytes, KeyRow), Stop>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        match (self.current.peek(), self.before.peek()) {
-            (Some(Ok((current, _))), Some(Ok((before, _)))) if before < current => self.before.next(),
-            (Some(_), _) => self.current.next(),
-            (None, _) => self.before.next(),
-        }
     }
 }
 
@@ -144,13 +106,17 @@ impl Tx<'_> {
 
     /// Puts a row where none is any more.
     pub fn put_row(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<(), Stop> {
-        self.batch.put(key::TABLE, key::key(bucket, name), encode(row));
+        let snapshot = self.last_snapshot(bucket)?;
+        let skip_to = if snapshot == 0 { None } else { skip::pointer(self.view, bucket, name, snapshot)? };
+        // A pointer that the row brings along belongs to another name or an older snapshot.
+        let value = if row.skip_to == skip_to { encode(row) } else { encode(&KeyRow { skip_to, ..row.clone() }) };
+        self.batch.put(key::TABLE, key::key(bucket, name), value);
         if row.directory != 0 {
             let at = DirectoryRow { name: Bytes::copy_from_slice(name), removed: 0 };
             let key = past::directory_key(bucket, DirectoryId(row.directory), row.since());
             self.batch.put(past::DIRECTORIES, key, encode(&at));
         }
-        if self.last_snapshot(bucket)? != 0 {
+        if snapshot != 0 {
             self.journal(bucket, 0, &ChangeRow { name: Bytes::copy_from_slice(name), ..ChangeRow::default() });
         }
         Ok(())
@@ -206,7 +172,7 @@ impl Tx<'_> {
         let key = past::key(bucket, name, row.since());
         // An earlier version may have got other tags since a snapshot that shows it.
         let shown = tables::get::<PastRow>(self.view, past::TABLE, &key)?.and_then(|past| past.row);
-        let shown = shown.unwrap_or_else(|| KeyRow { lease: 0, ..row.clone() });
+        let shown = shown.unwrap_or_else(|| KeyRow { lease: 0, skip_to: None, ..row.clone() });
         self.batch.put(past::TABLE, key, encode(&PastRow { row: Some(shown), removed: when, earlier }));
         let name = Bytes::copy_from_slice(name);
         self.journal(bucket, removed, &ChangeRow { name, past: row.since(), with_directory });

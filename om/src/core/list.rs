@@ -167,7 +167,7 @@ pub(crate) fn keys(view: &dyn Read, address: &Address, request: &om::ListKeys) -
         None if marker.is_empty() => Bound::Unbounded,
         None => Bound::Excluded(marker),
     };
-    let mut walk = Walk::from(view, &bucket, from, moment)?;
+    let mut walk = Walk::from(view, &bucket, from, moment)?.within(prefix);
     let mut page = om::KeyList::default();
     while let Some((name, row)) = walk.next()? {
         if !name.starts_with(prefix) {
@@ -201,7 +201,7 @@ pub(crate) fn keys(view: &dyn Read, address: &Address, request: &om::ListKeys) -
                 if common == name && row.directory != 0 {
                     walk.skip();
                 } else if let Some(next) = &next {
-                    walk = Walk::from(view, &bucket, Bound::Included(next), moment)?;
+                    walk = Walk::from(view, &bucket, Bound::Included(next), moment)?.within(prefix);
                 }
                 page.last = whole(common);
                 page.common_prefixes.push(page.last.clone());

@@ -21,6 +21,7 @@ pub(crate) mod delegation;
 mod directories;
 mod event;
 pub(crate) mod file;
+mod gaps;
 mod grant;
 mod history;
 pub(crate) mod identity;
@@ -35,7 +36,9 @@ mod quota;
 mod secret;
 pub(crate) mod setting;
 mod shard;
+mod skip;
 pub(crate) mod snapshot;
+mod snapshot_scan;
 pub(crate) mod snapshottable;
 pub(crate) mod stat;
 pub(crate) mod tenant;
@@ -62,6 +65,8 @@ mod model_test;
 mod multipart_test;
 #[cfg(test)]
 mod replication_test;
+#[cfg(test)]
+mod snapshot_scan_test;
 #[cfg(test)]
 mod test_support;
 #[cfg(test)]

@@ -349,6 +349,7 @@ pub(crate) fn diff(view: &dyn Read, address: &Address, request: &om::DiffSnapsho
         last_concat: 0,
         shown: 0,
         renamed_by: 0,
+        skip_to: None,
         ..row.clone()
     };
     // Before, after, and whether a row that is the same says something else.

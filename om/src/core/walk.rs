@@ -30,13 +30,15 @@ pub(super) struct Walk<'a> {
     is_tree: bool,
     moment: Moment,
     levels: Vec<Level<'a>>,
+    /// See [`Walk::within`].
+    within: Vec<u8>,
 }
 
 impl<'a> Walk<'a> {
     /// Begins with the first entry whose path is at, or after, that of `from`.
     pub fn from(view: &'a dyn Read, bucket: &BucketRow, from: Bound<&[u8]>, moment: Moment) -> Result<Self, Stop> {
         let (id, is_tree) = (BucketId(bucket.id), bucket.layout() == Layout::FileSystemOptimized);
-        let mut walk = Self { view, bucket: id, is_tree, moment, levels: Vec::new() };
+        let mut walk = Self { view, bucket: id, is_tree, moment, levels: Vec::new(), within: Vec::new() };
         if !is_tree {
             let from = from.map(<[u8]>::to_vec);
             walk.levels.push(Level { id: DirectoryId::ROOT, path: Vec::new(), from, rows: None });
@@ -68,6 +70,15 @@ impl<'a> Walk<'a> {
         }
     }
 
+    /// Lets a walk through a snapshot end with the paths that begin with `prefix`, so that it does not search the rest
+    /// of the bucket for the snapshot's next key. The walk must begin at or after `prefix`.
+    pub fn within(mut self, prefix: &[u8]) -> Self {
+        if self.moment.is_some() {
+            self.within = prefix.to_vec();
+        }
+        self
+    }
+
     /// The next entry: its name and its row.
     pub fn next(&mut self) -> Result<Option<(Bytes, KeyRow)>, Stop> {
         while let Some(level) = self.levels.last_mut() {
@@ -77,7 +88,17 @@ impl<'a> Walk<'a> {
                 closed => {
                     let from = level.from.as_ref().map(|name| [&prefix[..], name].concat());
                     let from = from.as_ref().map(|name| &name[..]);
-                    closed.insert(entries(self.view, self.bucket, &prefix, from, self.moment)?)
+                    // In a directory above the prefix's own, all entries that are left sort after the prefix.
+                    let rest = self.within.strip_prefix(&level.path[..]).unwrap_or_default();
+                    let bounded;
+                    let scanned = match rest {
+                        [] => &prefix,
+                        rest => {
+                            bounded = [&prefix[..], rest].concat();
+                            &bounded
+                        }
+                    };
+                    closed.insert(entries(self.view, self.bucket, scanned, from, self.moment)?)
                 }
             };
             let Some(entry) = rows.next() else {
