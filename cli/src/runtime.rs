@@ -9,16 +9,23 @@ use tokio_util::sync::CancellationToken;
 
 /// LIMIT: threads for calls that wait for a disk.
 const BLOCKING_THREADS_MAX: usize = 256;
+/// Additional threads for each disk volume of a datanode: as many as reads may wait for one disk.
+const THREADS_PER_VOLUME: usize = 32;
 
 /// A runtime with a thread per core. The process may open as many files as the system lets it: the usual limit of 1,024 is for programs that use `select`.
 pub fn build() -> anyhow::Result<Runtime> {
+    build_for_volumes(0)
+}
+
+/// As [`build`], with enough blocking threads that busy disk volumes do not delay the reads of the others.
+pub fn build_for_volumes(volumes: usize) -> anyhow::Result<Runtime> {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
         tracing::warn!(%error, "the limit on open files stays as it is");
     }
     Builder::new_multi_thread()
         .enable_all()
-        .max_blocking_threads(BLOCKING_THREADS_MAX)
+        .max_blocking_threads(BLOCKING_THREADS_MAX + THREADS_PER_VOLUME * volumes)
         .build()
         .context("cannot start the runtime")
 }

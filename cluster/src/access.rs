@@ -8,6 +8,7 @@ use ozone_client::proto::consensus::v1::{Empty, GroupCommand};
 use ozone_client::proto::{om::v1::GetSecret, scm::v1::ListNodes};
 use ozone_client::{CallContext, Client, Config, Identity};
 use ozone_common::env::Env;
+use ozone_common::id::ClusterId;
 use ozone_common::peer::load_secret;
 use tokio::time::Instant;
 
@@ -21,13 +22,14 @@ use crate::user::invoking_user;
 
 /// How long a start may take before it is given up; a large log takes a while to replay.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long datanodes are waited for when the cluster serves already without all of them.
-const ALL_NODES_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long datanodes that have finished starting may take to register before the cluster serves without them.
+const ALL_NODES_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a manager may take before its group is asked whether it belongs to it.
 const MEMBER_PATIENCE: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(5);
 
-/// Waits until the managers and the gateway are ready and the datanodes have registered; `alive` tells of a role that ended.
+/// Waits until every manager votes in its group and is ready, the gateways are ready, and the datanodes have
+/// registered. `alive` fails if a role has ended.
 pub(crate) async fn ready(
     home: &Home,
     settings: &Settings,
@@ -36,16 +38,21 @@ pub(crate) async fn ready(
 ) -> Result<(), Error> {
     let started = Instant::now();
     let client = connect(settings, env)?;
-    for role in Role::all(settings.dev.counts()).filter(|role| !matches!(role, Role::Datanode(_))) {
+    let cluster = load_secret(&settings.cluster.secret_file)?.cluster;
+    for role in Role::all(settings.dev.counts()) {
         let (address, status) = settings.addresses(role);
         let mut look = Instant::now() + MEMBER_PATIENCE;
         loop {
             let health = ask(&status).await;
             alive()?;
-            if health == Health::Ready {
+            // ORDER: before the group is asked, because a member that has yet to join is missing from it too.
+            let joined = has_joined(role, home, cluster, env);
+            // A datanode has started once it responds; its registration is awaited below.
+            let is_started = matches!((role, &health), (Role::Datanode(_), Health::Waiting(_)));
+            if joined && health == Health::Ready || is_started {
                 break;
             }
-            if Instant::now() > look {
+            if joined && Instant::now() > look {
                 if was_removed(&client, role, &address).await {
                     tracing::warn!(%role, "it was taken out of its group: the cluster goes on without it");
                     break;
@@ -53,7 +60,7 @@ pub(crate) async fn ready(
                 look = Instant::now() + MEMBER_PATIENCE;
             }
             if started.elapsed() > READY_TIMEOUT {
-                let what = format!("{role} {health}");
+                let what = if joined { format!("{role} {health}") } else { format!("{role} has not joined: {health}") };
                 return Err(Error::TooLate { what, seconds: READY_TIMEOUT.as_secs(), log: home.log() });
             }
             tokio::time::sleep(POLL).await;
@@ -82,6 +89,18 @@ pub(crate) async fn ready(
         return Err(Error::TooLate { what, seconds: ALL_NODES_TIMEOUT.as_secs(), log: home.log() });
     }
     Ok(())
+}
+
+/// Whether a manager has recorded in its folder that it became a voter. True for roles that have no group.
+fn has_joined(role: Role, home: &Home, cluster: ClusterId, env: &Env) -> bool {
+    let label = match role {
+        Role::Om(_) => "OM",
+        Role::Scm(_) => "SCM",
+        Role::Datanode(_) | Role::S3g | Role::Httpfs => return true,
+    };
+    // If the folder cannot be read, the role itself fails with the reason.
+    let identity = ozone_consensus::identity::load(env, &home.file(&role.to_string()), label, cluster);
+    identity.is_ok_and(|identity| identity.is_some_and(|identity| !identity.joining))
 }
 
 /// Whether a manager's group goes on without it, as `admin om|scm decommission` makes it. Not known is no.

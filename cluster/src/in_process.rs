@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Error;
 use crate::home::Home;
+use crate::permissions::{data_directories, restrict_or_warn};
 use crate::role::{Role, STOP_ORDER};
 use crate::settings::Settings;
 
@@ -55,7 +56,8 @@ pub async fn start_role(
     stop: CancellationToken,
 ) -> Result<Join, Error> {
     let wrong = |error: ozone_common::Error| Error::role(role.to_string(), error.message);
-    Ok(match role {
+    let directories = data_directories(role, &settings);
+    let ended: Join = match role {
         Role::Om(_) => {
             let handle = ozone_om::start(settings.om, secret, env, stop).await.map_err(wrong)?;
             Box::pin(handle.join())
@@ -76,7 +78,15 @@ pub async fn start_role(
             let handle = ozone_fs_gateway::start(settings.fs, secret, env, stop).await.map_err(wrong)?;
             Box::pin(handle.join())
         }
-    })
+    };
+    // ORDER: after the role accepted its directories, so that a mistyped path is left alone. The role does not wait,
+    // because a volume may be large or its disk may hang.
+    tokio::task::spawn_blocking(move || {
+        for (directory, _) in directories.iter().filter(|(directory, identity)| directory.join(identity).exists()) {
+            restrict_or_warn(directory);
+        }
+    });
+    Ok(ended)
 }
 
 /// A role that runs.

@@ -2,11 +2,17 @@
 //!
 //! A held port is a socket that is bound and never listens. Roles bind with `SO_REUSEADDR`, which the kernel allows beside it;
 //! whoever looks for a free port as this module does is refused. So two clusters that start at once never choose the same.
+//! A port that is asked for by number is bound with `SO_REUSEADDR`, because connections of the last run may be in
+//! TIME_WAIT. That bind would also succeed beside a held port, so each held port has a claim too: an abstract Unix
+//! socket named after the address, which only one process can bind.
 //! Free ports are looked for below the range from which the kernel gives outgoing connections theirs: a port of that range
 //! that is free now may be the near end of somebody's connection when the cluster starts again.
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
+use std::time::{Duration, Instant};
 
 use ozone_common::env::Rng;
 use tokio::net::TcpSocket;
@@ -33,19 +39,67 @@ pub(crate) struct Purpose {
     pub flag: &'static str,
 }
 
-/// A bound socket; dropping it gives the port up.
-pub(crate) struct Held(#[expect(dead_code, reason = "held, never used")] TcpSocket);
+/// A bound socket and its claim; dropping it gives the port up.
+pub(crate) struct Held {
+    _socket: TcpSocket,
+    _claim: UnixDatagram,
+}
 
-/// Free ports are drawn from here up to the kernel's own range.
-const FREE_FROM: u16 = 10_000;
+/// Free ports are drawn from here up to the kernel's own range. The end-to-end tests assign the ports below.
+const FREE_FROM: u16 = 16_000;
+/// How long to wait for a claim that was just released: a child being spawned shares it until it executes its program.
+const CLAIM_TIMEOUT: Duration = Duration::from_millis(500);
 /// LIMIT: draws before giving up.
 const DRAWS_MAX: usize = 2_000;
+
+/// A port that a role needs.
+pub(crate) struct Request {
+    /// The host to listen on; the port is ignored.
+    pub address: SocketAddr,
+    pub wanted: Wanted,
+    pub purpose: Purpose,
+}
+
+/// Takes a different port for each request, and returns them in the order of the requests.
+///
+/// # Errors
+/// [`Error::Settings`] if two requests name the same port; otherwise as [`reserve`].
+pub(crate) fn reserve_all(requests: &[Request], rng: &dyn Rng) -> Result<Vec<(SocketAddr, Held)>, Error> {
+    for (index, request) in requests.iter().enumerate() {
+        let collides = |other: &&Request| {
+            let hosts = [other.address.ip(), request.address.ip()];
+            other.wanted == request.wanted && (hosts[0] == hosts[1] || hosts.iter().any(|host| host.is_unspecified()))
+        };
+        if let Wanted::Exactly(port) = request.wanted
+            && let Some(other) = requests[..index].iter().find(collides)
+        {
+            let Purpose { what, flag } = &request.purpose;
+            let other = &other.purpose.what;
+            return Err(Error::Settings(format!(
+                "port {port} is assigned to both {other} and {what}; give another with {flag} (0 = any free one)"
+            )));
+        }
+    }
+    // ORDER: fixed ports first, so that a port chosen for one role is never a port that a later role must have.
+    let mut order: Vec<_> = requests.iter().enumerate().collect();
+    order.sort_by_key(|(_, request)| match request.wanted {
+        Wanted::Exactly(_) => 0,
+        Wanted::Preferably(_) => 1,
+        Wanted::Any => 2,
+    });
+    let mut reserved = Vec::with_capacity(requests.len());
+    for (index, Request { address, wanted, purpose }) in order {
+        reserved.push((index, reserve(*address, *wanted, purpose, rng)?));
+    }
+    reserved.sort_by_key(|(index, _)| *index);
+    Ok(reserved.into_iter().map(|(_, port)| port).collect())
+}
 
 /// Takes a port of `address`'s host and holds it.
 ///
 /// # Errors
 /// [`Error::PortInUse`] and [`Error::Port`].
-pub(crate) fn reserve(
+fn reserve(
     mut address: SocketAddr,
     wanted: Wanted,
     purpose: &Purpose,
@@ -94,7 +148,22 @@ fn hold(address: SocketAddr, shared: bool) -> io::Result<Held> {
     socket.bind(address)?;
     // From now on the role may bind beside us.
     socket.set_reuseaddr(true)?;
-    Ok(Held(socket))
+    let claim = claim(address, if shared { CLAIM_TIMEOUT } else { Duration::ZERO })?;
+    Ok(Held { _socket: socket, _claim: claim })
+}
+
+/// Claims an address among all starting clusters of this network namespace. Fails with `AddrInUse` if one has it.
+fn claim(address: SocketAddr, timeout: Duration) -> io::Result<UnixDatagram> {
+    let name = UnixAddress::from_abstract_name(format!("ozone-dev {address}"))?;
+    let deadline = Instant::now() + timeout;
+    loop {
+        match UnixDatagram::bind_addr(&name) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && Instant::now() < deadline => {
+                std::thread::sleep(timeout / 20);
+            }
+            outcome => return outcome,
+        }
+    }
 }
 
 /// First port of those that the kernel gives to outgoing connections.
@@ -104,7 +173,7 @@ fn kernel_range_start() -> Option<u16> {
 
 #[cfg(test)]
 mod tests {
-    use ozone_common::env::SystemRng;
+    use ozone_common::env::{SeededRng, SystemRng};
 
     use super::*;
 
@@ -151,5 +220,34 @@ mod tests {
         ports.dedup();
         assert_eq!(ports.len(), 50, "each is held once");
         assert!(start < FREE_FROM + 2_000 || ports.iter().all(|port| (FREE_FROM..start).contains(port)), "{ports:?}");
+    }
+
+    fn request(what: &str, wanted: Wanted) -> Request {
+        let purpose = Purpose { what: what.into(), flag: "--test-port" };
+        Request { address: "127.0.0.1:0".parse().unwrap(), wanted, purpose }
+    }
+
+    #[tokio::test]
+    async fn a_chosen_port_is_never_one_that_a_later_role_must_have() {
+        // The port that this seed draws first is also preferred by one role and required by another.
+        let seed = u64::from(std::process::id());
+        let port = reserve_all(&[request("probe", Wanted::Any)], &SeededRng::new(seed)).unwrap()[0].0.port();
+        let wanted = [Wanted::Any, Wanted::Preferably(port), Wanted::Exactly(port)];
+        let reserved = reserve_all(&wanted.map(|wanted| request("a role", wanted)), &SeededRng::new(seed)).unwrap();
+        let ports: Vec<u16> = reserved.iter().map(|(address, _)| address.port()).collect();
+        assert!(ports[2] == port && ports[0] != port && ports[1] != port && ports[0] != ports[1], "{ports:?}");
+    }
+
+    #[tokio::test]
+    async fn a_port_named_twice_is_refused() {
+        let requests = ["the OM", "datanode 2"].map(|what| request(what, Wanted::Exactly(12_345)));
+        let error = reserve_all(&requests, &SystemRng).err().unwrap().to_string();
+        assert!(error.contains("port 12345 is assigned to both the OM and datanode 2"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_port_held_by_another_starting_cluster_is_in_use() {
+        let (address, _held) = check(Wanted::Any).unwrap();
+        assert!(matches!(check(Wanted::Exactly(address.port())), Err(Error::PortInUse { .. })));
     }
 }

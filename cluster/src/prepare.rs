@@ -13,7 +13,8 @@ use ozone_common::peer::{ClusterSecret, load_secret, save_secret};
 use crate::env_file::replace;
 use crate::home::{Found, Home, Lock};
 use crate::in_process::found_group;
-use crate::ports::{Held, Purpose, Wanted, reserve};
+use crate::permissions::restrict_or_warn;
+use crate::ports::{Held, Purpose, Request, Wanted, reserve_all};
 use crate::role::{Counts, Role};
 use crate::settings::Settings;
 use crate::user::invoking_user;
@@ -50,6 +51,7 @@ pub(crate) fn prepare(spec: &Spec, env: &Env) -> Result<Prepared, Error> {
     let mut settings = Settings::load(&Sources { flags: spec.set.clone(), ..Sources::of_process(file) })?;
     settle(&mut settings, spec, &home, known)?;
     let held = reserve_ports(&mut settings, spec, known, env)?;
+    share_addresses(&mut settings);
     settings.validate()?;
 
     let lock = match lock {
@@ -61,6 +63,9 @@ pub(crate) fn prepare(spec: &Spec, env: &Env) -> Result<Prepared, Error> {
     };
     env.disk.create_dir_all(&home.log()).map_err(Error::io("make", &home.log()))?;
     let secret = secret(&home, env)?;
+    // ORDER: after the secret is loaded, so that an exposed secret is reported instead of hidden.
+    restrict_or_warn(home.path());
+    restrict_or_warn(&home.log());
     make_certificate(&home, &settings)?;
     if !was_begun {
         // The first members of both groups; further ones join them. ORDER: before the settings are there: from then on a folder that is empty has lost its disk.
@@ -116,9 +121,9 @@ fn settle(settings: &mut Settings, spec: &Spec, home: &Home, known: bool) -> Res
 
 /// Chooses every port and holds it. A port is the one that a flag names, else the one of the last start; at a first start
 /// the S3 gateway's is the well-known one, and the others' are where they are free.
-fn reserve_ports(settings: &mut Settings, spec: &Spec, known: bool, env: &Env) -> Result<Vec<Held>, Error> {
-    let mut held = Vec::new();
-    let mut take = |bind: &mut String, asked: Option<u16>, strict: bool, what: String, flag: &'static str| {
+fn reserve_ports<'a>(settings: &'a mut Settings, spec: &Spec, known: bool, env: &Env) -> Result<Vec<Held>, Error> {
+    let (mut requests, mut targets) = (Vec::new(), Vec::new());
+    let mut take = |bind: &'a mut String, asked: Option<u16>, strict: bool, what: String, flag: &'static str| {
         let address = resolve(bind)?;
         let wanted = match (asked, address.port()) {
             (Some(0), _) | (None, 0) => Wanted::Any,
@@ -126,9 +131,8 @@ fn reserve_ports(settings: &mut Settings, spec: &Spec, known: bool, env: &Env) -
             (None, port) if strict || known => Wanted::Exactly(port),
             (None, port) => Wanted::Preferably(port),
         };
-        let (address, hold) = reserve(address, wanted, &Purpose { what, flag }, &*env.rng)?;
-        *bind = address.to_string();
-        held.push(hold);
+        requests.push(Request { address, wanted, purpose: Purpose { what, flag } });
+        targets.push(bind);
         Ok::<_, Error>(())
     };
     let ports = &spec.ports;
@@ -159,22 +163,23 @@ fn reserve_ports(settings: &mut Settings, spec: &Spec, known: bool, env: &Env) -
         (&mut dev.scm_rpc_binds, dev.scms, "the SCM", "--scm-port"),
         (&mut dev.scm_http_binds, dev.scms, "the SCM's status", "--scm-http-port"),
     ] {
-        for n in 2..=count {
-            let at = n as usize - 2;
-            if at >= binds.len() {
-                binds.push("127.0.0.1:0".into());
-            }
-            take(&mut binds[at], None, false, format!("{what} {n}"), flag)?;
+        binds.resize(binds.len().max(count as usize - 1), "127.0.0.1:0".into());
+        for (n, bind) in (2..=count).zip(binds) {
+            take(bind, None, false, format!("{what} {n}"), flag)?;
         }
     }
 
-    let count = settings.dev.datanodes as usize;
+    let count = dev.datanodes as usize;
     let (data, http) = (resolve(&settings.datanode.data_bind)?, resolve(&settings.datanode.http_bind)?);
     for (binds, first, asked, what, flag) in [
-        (&mut settings.dev.datanode_data_binds, data, ports.datanode, "", "--datanode-port"),
-        (&mut settings.dev.datanode_http_binds, http, ports.datanode_http, "'s status", "--datanode-http-port"),
+        (&mut dev.datanode_data_binds, data, ports.datanode, "", "--datanode-port"),
+        (&mut dev.datanode_http_binds, http, ports.datanode_http, "'s status", "--datanode-http-port"),
     ] {
-        for n in 0..count {
+        for n in binds.len()..count {
+            let port = if n == 0 && !known { first.port() } else { 0 };
+            binds.push(SocketAddr::new(first.ip(), port).to_string());
+        }
+        for (n, bind) in (0..count).zip(binds) {
             // With one port asked for, each datanode takes the next one. A datanode that is new gets any.
             let asked = match asked {
                 Some(port) if port > 0 => Some(u16::try_from(usize::from(port) + n).map_err(|_| {
@@ -182,13 +187,19 @@ fn reserve_ports(settings: &mut Settings, spec: &Spec, known: bool, env: &Env) -
                 })?),
                 other => other,
             };
-            if n >= binds.len() {
-                let port = if n == 0 && !known { first.port() } else { 0 };
-                binds.push(SocketAddr::new(first.ip(), port).to_string());
-            }
-            take(&mut binds[n], asked, false, format!("datanode {}{what}", n + 1), flag)?;
+            take(bind, asked, false, format!("datanode {}{what}", n + 1), flag)?;
         }
     }
+    let mut held = Vec::new();
+    for (bind, (address, hold)) in targets.into_iter().zip(reserve_all(&requests, &*env.rng)?) {
+        *bind = address.to_string();
+        held.push(hold);
+    }
+    Ok(held)
+}
+
+/// Tells every role the addresses that [`reserve_ports`] chose for the others.
+fn share_addresses(settings: &mut Settings) {
     settings.datanode.data_bind = settings.dev.datanode_data_binds[0].clone();
     settings.datanode.http_bind = settings.dev.datanode_http_binds[0].clone();
     let group = |first: &String, further: &[String]| [std::slice::from_ref(first), further].concat();
@@ -207,7 +218,6 @@ fn reserve_ports(settings: &mut Settings, spec: &Spec, known: bool, env: &Env) -
     ] {
         addresses.clone_from(&scms);
     }
-    Ok(held)
 }
 
 fn resolve(bind: &str) -> Result<SocketAddr, Error> {

@@ -24,22 +24,25 @@ const ROLES: [&str; 11] =
 const BESIDE_HDFS: [&str; 3] = ["fs.ofs_bind", "fs.data_bind", "fs.http_bind"];
 /// Members of a role take ports one after the other.
 const PORTS_PER_ROLE: u16 = 12;
-/// Ports that no outgoing connection gets.
-const PORTS: std::ops::Range<u16> = 10_000..32_000;
+/// Roles without members, at the start of [`ROLES`]; each takes one port.
+const SINGLE_ROLES: u16 = 5;
+/// Ports of one cluster: the claim, [`BESIDE_HDFS`], the single roles and the roles with members.
+const PORTS_PER_CLUSTER: u16 = 4 + SINGLE_ROLES + (ROLES.len() as u16 - SINGLE_ROLES) * PORTS_PER_ROLE;
+/// Ports that neither an outgoing connection nor `ozone dev` picks by itself.
+const PORTS: std::ops::Range<u16> = 10_100..16_000;
 
-/// The first of the ports for a cluster, all free: no other of this process has them, so that none loses one to another while a role of it is dead.
-fn ports() -> u16 {
+/// Claims a block of free ports by listening on its first port. While the listener lives, no test of any process takes
+/// the block, so a cluster keeps its ports when its roles are down.
+fn claim_ports() -> TcpListener {
     static COUNT: AtomicU32 = AtomicU32::new(0);
-    let each = PORTS_PER_ROLE * ROLES.len() as u16;
-    let blocks = u32::from((PORTS.end - PORTS.start) / each);
-    loop {
-        // Other processes begin elsewhere.
+    let blocks = u32::from((PORTS.end - PORTS.start) / PORTS_PER_CLUSTER);
+    within(10 * PATIENCE, "a block of ports is free", || {
         let block = std::process::id().wrapping_mul(31).wrapping_add(COUNT.fetch_add(1, Ordering::Relaxed)) % blocks;
-        let first = PORTS.start + block as u16 * each;
-        if (first..first + each).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
-            return first;
-        }
-    }
+        let first = PORTS.start + block as u16 * PORTS_PER_CLUSTER;
+        let claim = TcpListener::bind(("127.0.0.1", first)).ok()?;
+        // Bound without listening: a child that another thread spawns meanwhile would keep a listener open.
+        (first + 1..first + PORTS_PER_CLUSTER).all(|port| hold(&format!("127.0.0.1:{port}")).is_some()).then_some(claim)
+    })
 }
 
 /// How to start one.
@@ -69,7 +72,8 @@ impl Options {
 /// A running cluster. Dropping it kills it and removes its folder; where a test panics its logs are shown first.
 pub struct Cluster {
     folder: TempDir,
-    first_port: u16,
+    /// See [`claim_ports`].
+    ports: TcpListener,
     options: Options,
     environment: BTreeMap<String, String>,
     /// Roles that were killed and started again, by name.
@@ -80,9 +84,9 @@ pub struct Cluster {
 
 /// A socket that is bound and never listens: the role may bind beside it, and who looks for a free port passes it over.
 fn hold(address: &str) -> Option<OwnedFd> {
-    use rustix::net::{AddressFamily, SocketType, bind, socket, sockopt};
+    use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
     let address: SocketAddr = address.parse().ok()?;
-    let socket = socket(AddressFamily::INET, SocketType::STREAM, None).ok()?;
+    let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None).ok()?;
     sockopt::set_socket_reuseaddr(&socket, true).ok()?;
     bind(&socket, &address).ok()?;
     Some(socket)
@@ -105,11 +109,19 @@ impl Cluster {
     /// # Panics
     /// Where it does not start.
     pub fn start(options: Options) -> Self {
-        let folder = tempfile::Builder::new().prefix("ozone-test-").tempdir().expect("a temporary folder");
-        let (environment, revived, held) = Default::default();
-        let mut cluster = Self { folder, first_port: ports(), options, environment, revived, held };
+        let mut cluster = Self::unstarted(options);
         cluster.start_again();
         cluster
+    }
+
+    /// Reserves a folder and ports. The caller may fill [`Cluster::data`] before [`Cluster::start_again`].
+    ///
+    /// # Panics
+    /// If no temporary folder can be created.
+    pub fn unstarted(options: Options) -> Self {
+        let folder = tempfile::Builder::new().prefix("ozone-test-").tempdir().expect("a temporary folder");
+        let (environment, revived, held) = Default::default();
+        Self { folder, ports: claim_ports(), options, environment, revived, held }
     }
 
     /// One process with the default number of datanodes.
@@ -132,15 +144,8 @@ impl Cluster {
     pub fn start_command(&self) -> Command {
         let mut command = Command::new(program());
         command.args(["dev", "--detach", "--data"]).arg(self.data());
-        if !self.data().exists() {
-            for (port, role) in (self.first_port..).step_by(PORTS_PER_ROLE.into()).zip(ROLES) {
-                command.arg(format!("--{role}-port")).arg(port.to_string());
-                if role == "hdfs" {
-                    for (port, setting) in (port + 1..).zip(BESIDE_HDFS) {
-                        command.arg("--set").arg(format!("{setting}=127.0.0.1:{port}"));
-                    }
-                }
-            }
+        if self.environment.is_empty() || !self.data().exists() {
+            command.args(self.port_arguments());
         }
         for (flag, wanted) in [("--processes", self.options.processes), ("--tls", self.options.tls)] {
             if wanted {
@@ -157,6 +162,32 @@ impl Cluster {
             command.arg("--set").arg(setting);
         }
         command
+    }
+
+    /// The flags that give every role its ports from the claimed block.
+    fn port_arguments(&self) -> Vec<String> {
+        let mut port = self.ports.local_addr().expect("the claim is bound").port() + 1;
+        let mut arguments = Vec::new();
+        for setting in BESIDE_HDFS {
+            arguments.push(format!("--set={setting}=127.0.0.1:{port}"));
+            port += 1;
+        }
+        for (index, role) in (0..).zip(ROLES) {
+            arguments.push(format!("--{role}-port={port}"));
+            let (setting, members) = match role {
+                "om" => ("om_rpc_binds", self.options.oms),
+                "om-http" => ("om_http_binds", self.options.oms),
+                "scm" => ("scm_rpc_binds", self.options.scms),
+                "scm-http" => ("scm_http_binds", self.options.scms),
+                _ => ("", 0),
+            };
+            if members > 1 {
+                let binds: Vec<_> = (1..members).map(|n| format!("127.0.0.1:{}", u32::from(port) + n)).collect();
+                arguments.push(format!("--set=dev.{setting}={binds:?}"));
+            }
+            port += if index < SINGLE_ROLES { 1 } else { PORTS_PER_ROLE };
+        }
+        arguments
     }
 
     /// `ozone dev VERB --data DIR`.

@@ -35,6 +35,7 @@ pub fn detach() -> anyhow::Result<ExitCode> {
 
 /// Starts and serves until a signal.
 pub fn run(args: &StartArgs) -> anyhow::Result<ExitCode> {
+    ozone_cluster::keep_new_files_private();
     let spec = args.spec()?;
     if args.detached {
         rustix::process::setsid().context("cannot begin a session")?;

@@ -40,6 +40,7 @@ pub fn parse_setting(text: &str) -> Result<(String, String), String> {
 
 /// Runs the role.
 pub fn run(role: Role, args: &RoleArgs) -> anyhow::Result<ExitCode> {
+    ozone_cluster::keep_new_files_private();
     let file = Some(args.config.clone());
     let mut settings = Settings::load(&Sources { flags: args.set.clone(), ..Sources::of_process(file) })?;
     let secret_file = &settings.cluster.secret_file;
@@ -55,7 +56,8 @@ pub fn run(role: Role, args: &RoleArgs) -> anyhow::Result<ExitCode> {
     }
     settings.begin(args.bootstrap);
     runtime::start_logs(&settings.telemetry)?;
-    let runtime = runtime::build()?;
+    let volumes = if matches!(role, Role::Datanode(_)) { settings.datanode.volumes.len() } else { 0 };
+    let runtime = runtime::build_for_volumes(volumes)?;
     let outcome = runtime.block_on(async {
         let asked = CancellationToken::new();
         runtime::stop_on_signal(&asked)?;

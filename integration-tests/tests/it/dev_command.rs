@@ -160,3 +160,47 @@ fn a_start_is_quick_and_idling_is_cheap() {
     eprintln!("CPU of {span:?} idle: {spent:?}");
     assert!(spent < span / 5, "{spent:?} of {span:?}");
 }
+
+/// Paths below `folder` that the group or other users may access.
+fn exposed(folder: &Path) -> String {
+    run(Command::new("find").arg(folder).args(["-perm", "/077", "-not", "-type", "l"]))
+}
+
+#[test]
+fn a_secured_cluster_starts_whole_keeps_its_files_private_and_obeys_its_admins() {
+    let set = vec!["security.enabled=true".into()];
+    let mut cluster = Cluster::start(Options { oms: 3, scms: 3, set, ..Options::processes() });
+    // No waiting: every member has joined when the start returns.
+    for member in ["om2/OM", "om3/OM", "scm2/SCM", "scm3/SCM"] {
+        let identity = fs::read_to_string(cluster.data().join(member)).expect("the member has an identity");
+        assert!(!identity.contains("joining"), "{member}: {identity}");
+    }
+    let secret = cluster.data().join("cluster.secret");
+    let ozone = |cluster: &Cluster, line: &str| {
+        let mut command = cluster.ozone(&line.split(' ').collect::<Vec<_>>());
+        command.env("OZONE_SECRET_FILE", &secret);
+        command
+    };
+    assert_eq!(run(&mut ozone(&cluster, "admin datanode list --json")).matches("\"HEALTHY\"").count(), 3);
+    for change in ["replicationmanager stop", "replicationmanager start", "safemode exit", "scm finalizeupgrade"] {
+        run(&mut ozone(&cluster, &format!("admin {change}")));
+        let output = ozone(&cluster, &format!("admin {change} --as mallory")).output().expect("the program runs");
+        let refusal = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && refusal.contains("user `mallory` is no admin"), "{refusal}");
+    }
+    let (file, text) = (cluster.scratch().join("object"), "private ".repeat(300_000));
+    fs::write(&file, &text).expect("the folder is ours");
+    for line in ["sh volume create /vol1", "sh bucket create /vol1/bucket1"] {
+        run(&mut ozone(&cluster, line));
+    }
+    run(ozone(&cluster, "sh key put /vol1/bucket1/key").arg(&file));
+    run(&mut cluster.dev("stop"));
+    assert_eq!(exposed(&cluster.data()), "");
+
+    // As an earlier release left them.
+    run(Command::new("chmod").args(["-R", "go+rX"]).arg(cluster.data()));
+    fs::set_permissions(&secret, fs::Permissions::from_mode(0o400)).expect("it is ours");
+    cluster.start_again();
+    assert_eq!(exposed(&cluster.data()), "");
+    assert!(run(&mut ozone(&cluster, "sh key cat /vol1/bucket1/key")) == text);
+}
