@@ -8,6 +8,7 @@ use rustix::io::Errno;
 
 use crate::clients::run;
 use crate::cluster::Cluster;
+use crate::skip::skip;
 
 /// LIMIT: of the disk of a role; its file takes what is written.
 const ROLE_BYTES: u64 = 8 << 30;
@@ -26,13 +27,13 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Whether this user may mount; tests that cannot run say so.
+    /// Whether this user can mount file systems in files. If not, the calling test is reported as skipped.
     pub fn are_possible() -> bool {
-        let is_root = rustix::process::geteuid().is_root();
-        if !is_root {
-            eprintln!("SKIPPED: disks that fail need file systems of their own, which only root can mount");
+        let possible = rustix::process::geteuid().is_root() && Path::new("/dev/loop-control").exists();
+        if !possible {
+            skip("failing disks need loop devices, which only root can mount");
         }
-        is_root
+        possible
     }
 
     /// Puts a folder, which nobody uses, onto a disk of its own, with what is in it. `image` keeps it.

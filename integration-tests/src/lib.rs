@@ -13,6 +13,7 @@ mod managers;
 mod program;
 mod random;
 mod rounds;
+mod skip;
 mod usage;
 mod wait;
 
@@ -25,5 +26,6 @@ pub use load::Load;
 pub use managers::{Group, LeaderKills};
 pub use program::{installed, program, root, tool};
 pub use rounds::{Inline, KillRounds};
+pub use skip::skip;
 pub use usage::{cpu_time, status_kib};
 pub use wait::{eventually, within, within_or_why};
