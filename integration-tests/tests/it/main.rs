@@ -26,5 +26,6 @@ mod memory;
 mod object_store;
 mod packed;
 mod racks;
+mod release_fixture;
 mod shell;
 mod tokens;

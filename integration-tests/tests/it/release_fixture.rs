@@ -1,0 +1,34 @@
+//! A cluster that an earlier release stored opens complete; see `integration-tests/fixtures/README.md`.
+
+use ozone_integration_tests::{Cluster, Options, python, root, run};
+
+use crate::heal::ok;
+
+fn check(release: &str) {
+    let keys = tempfile::tempdir().expect("a temporary folder");
+    let kms = keys.path().join("kms.keys");
+    let mut set = vec![format!("s3.kms=file:{}", kms.display())];
+    // The open upload and the open file must not expire, however old the fixture is.
+    let fixed = ["om.admins=['fixture']", "scm.admins=['fixture']", "om.upload_life=0s", "om.lease_hard_limit=36500d"];
+    set.extend(fixed.map(str::to_owned));
+    let mut cluster = Cluster::unstarted(Options { datanodes: 5, set, ..Options::default() });
+    let fixture = root().join("integration-tests/fixtures").join(release);
+    let step = |cluster: &Cluster, verb: &str| {
+        let mut script = python(cluster, "release_fixture.py");
+        run(script.env("AWS_EC2_METADATA_DISABLED", "true").arg(verb).arg(&fixture).arg(cluster.data()));
+    };
+    step(&cluster, "unpack");
+    std::fs::copy(cluster.data().join("kms.keys"), &kms).expect("the key file was written");
+    cluster.start_again();
+    ok(&cluster, "admin safemode wait");
+    step(&cluster, "check");
+    step(&cluster, "change");
+    cluster.kill_all();
+    cluster.start_again();
+    step(&cluster, "recheck");
+}
+
+#[test]
+fn a_cluster_of_release_d36e603_opens_complete_and_takes_changes() {
+    check("d36e603");
+}
