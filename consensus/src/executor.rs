@@ -60,6 +60,11 @@ pub trait Executor: Send + 'static {
         false
     }
 
+    /// The lowest sequence number that the command may get. The numbers up to it are skipped and never issued.
+    fn sequence_floor(_command: &Self::Command) -> u64 {
+        0
+    }
+
     /// Decides what `command` does.
     ///
     /// # Errors

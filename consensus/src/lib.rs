@@ -11,6 +11,7 @@ pub mod identity;
 pub mod log_store;
 pub mod network;
 pub mod overlay;
+pub mod timeline;
 pub mod transport;
 
 pub use call::{Call, GroupMember, GroupMembers, GroupState};

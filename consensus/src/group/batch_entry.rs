@@ -24,7 +24,7 @@ pub(crate) struct Fence {
     pub term: Term,
     /// Number of the first command: void unless it follows the last applied one.
     pub first_sequence: u64,
-    /// How many commands there are.
+    /// How many sequence numbers the commands take: one each, and any that they skip.
     pub commands: u64,
     /// UTC milliseconds of the last command's stamp.
     pub now_ms: u64,

@@ -399,8 +399,8 @@ impl<E: Executor> Member<E> {
                     }
                 }
             }
-            let stamp =
-                Stamp { now_ms, term: term.0, sequence: state.sequence + 1, layout: self.parts.position.layout };
+            let sequence = E::sequence_floor(&command).max(state.sequence + 1);
+            let stamp = Stamp { now_ms, term: term.0, sequence, layout: self.parts.position.layout };
             let view = View::new(&*self.parts.store, &self.overlay);
             let has_space = !self.parts.reserve.is_short() || E::frees(&command);
             let mut effects = self.parts.executor.execute(&view, stamp, command)?;
@@ -421,7 +421,7 @@ impl<E: Executor> Member<E> {
             if let Some(call) = &call {
                 state.sessions.record(call, now_ms, &waiter.reply, &mut rows);
             }
-            state.sequence += 1;
+            state.sequence = sequence;
             state.now_ms = now_ms;
             self.overlay.add(number.0, &rows);
             bytes += rows.ops.iter().map(ozone_kvstore::Op::size).sum::<usize>();
@@ -433,14 +433,14 @@ impl<E: Executor> Member<E> {
         self.parts.metrics.unchanged.increment(unchanged.len() as u64);
         self.parts.metrics.queue.set(self.commands.len() as f64);
         if !waiters.is_empty() {
-            let commands = waiters.len() as u64;
+            let commands = state.sequence + 1 - first_sequence;
             let fence = Fence { term: *term, first_sequence, commands, now_ms: state.now_ms, digest };
             let entry = batch_entry::encode(&fence, &batch);
             let digest = batch_entry::digest_after(digest, &entry);
             state.digest = digest;
             state.last = number;
-            self.parts.metrics.changes.increment(commands);
-            self.parts.metrics.batch_commands.record(commands as f64);
+            self.parts.metrics.changes.increment(waiters.len() as u64);
+            self.parts.metrics.batch_commands.record(waiters.len() as f64);
             self.parts.metrics.batch_bytes.record(entry.len() as f64);
             self.parts.metrics.execute_seconds.record(self.since(started));
             let bytes = entry.len();
