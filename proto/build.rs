@@ -1,6 +1,6 @@
 //! Compiles the .proto files with `protox`, so that no `protoc` need be installed.
 
-const FILES: [&str; 10] = [
+const FILES: &[&str] = &[
     "common/v1/common.proto",
     "consensus/v1/consensus.proto",
     "om/v1/om.proto",
@@ -9,6 +9,7 @@ const FILES: [&str; 10] = [
     "om/v1/identity.proto",
     "om/v1/setting.proto",
     "scm/v1/scm.proto",
+    "scm/v1/rollback.proto",
     "datanode/v1/data.proto",
     "rpc/v1/session.proto",
 ];

@@ -7,6 +7,7 @@ mod address;
 mod admin;
 mod completion;
 mod config;
+mod confirm;
 mod connect;
 mod dev;
 mod exit;

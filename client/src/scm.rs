@@ -92,6 +92,10 @@ operations! {
     set_container_balancer: SetContainerBalancer => Empty(scm::Empty);
     /// What moves replicas off full datanodes does, or would do.
     container_balancer_status: ContainerBalancerStatus => ContainerBalancer(scm::ContainerBalancerReport);
+    /// Reports whether the SCM or datanodes started on older state.
+    rollback_status: RollbackStatus => Rollback(scm::RollbackReport);
+    /// Continues with the older state of the SCM or of datanodes; for admins.
+    accept_rollback: AcceptRollback => Rollback(scm::RollbackReport);
     /// The state of the SCM.
     status: Status => Status(scm::StatusReply);
 }

@@ -53,7 +53,12 @@ impl Identity {
             return Ok(made);
         }
         let bytes = env.disk.read(&path).map_err(|e| refuse(&e))?;
-        let found = Self::parse(&bytes).ok_or_else(|| refuse(&format!("its file `{FILE}` does not read")))?;
+        let found = Self::parse(&bytes).ok_or_else(|| {
+            refuse(&format!(
+                "its file `{FILE}` does not read; restore the file from a copy, or empty this folder and the disk \
+                 volumes to start as a new datanode"
+            ))
+        })?;
         if found.cluster != cluster {
             return Err(refuse(&format!("belongs to cluster {}, not to {cluster}", found.cluster)));
         }

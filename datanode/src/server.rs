@@ -17,7 +17,7 @@ use crate::config::Config;
 use crate::copy::{Copier, Decoder, Foreground, Pace};
 use crate::identity::Identity;
 use crate::metrics::ReportMetrics;
-use crate::report::{Hub, Orders, Presence, Reporter, TermGuard};
+use crate::report::{Hub, MarkFile, Orders, Presence, Reporter, TermGuard};
 use crate::service::access::Access;
 use crate::service::data::DataService;
 use crate::store::{Options, Owner, Store, VolumeConfig};
@@ -79,7 +79,7 @@ pub async fn start(config: Config, secret: ClusterSecret, env: Env, shutdown: Ca
         let (config, env) = (config.clone(), env.clone());
         tokio::task::spawn_blocking(move || open(&config, secret.cluster, &env).map(|opened| (opened, secret)))
     };
-    let ((identity, store, term), secret) =
+    let ((identity, store, term, marks), secret) =
         opening.await.map_err(|error| Error::internal(format!("opening the store: {error}")))??;
     let (datanode, store) = (identity.datanode, Arc::new(store));
 
@@ -105,7 +105,7 @@ pub async fn start(config: Config, secret: ClusterSecret, env: Env, shutdown: Ca
         Presence { datanode, incarnation, host, data_port: data_address.port(), http_port: http_address.port() };
     let metrics = Arc::new(ReportMetrics::new());
     let hub = Hub::new(store.clone(), copier.clone());
-    let orders = Orders::new(store.clone(), copier, term, env.clock.clone(), metrics.clone(), tasks.clone());
+    let orders = Orders::new(store.clone(), copier, term, marks, env.clock.clone(), metrics.clone(), tasks.clone());
     let reporter = Reporter::new(presence, secret.clone(), env, hub.clone(), orders, metrics);
     tasks.spawn(hub.run(shutdown.clone()));
     for address in config.scm_addresses {
@@ -122,11 +122,16 @@ pub async fn start(config: Config, secret: ClusterSecret, env: Env, shutdown: Ca
 }
 
 /// Waits for the disk.
-fn open(config: &Config, cluster: ozone_common::id::ClusterId, env: &Env) -> Result<(Identity, Store, TermGuard)> {
+fn open(
+    config: &Config,
+    cluster: ozone_common::id::ClusterId,
+    env: &Env,
+) -> Result<(Identity, Store, TermGuard, MarkFile)> {
     let folders = config.volume_folders();
     let paths: Vec<_> = folders.iter().map(|folder| folder.path.clone()).collect();
     let mut identity = Identity::load_or_create(env, &config.data, &paths, cluster)?;
     let term = TermGuard::load(env, &config.data)?;
+    let marks = MarkFile::load(env, &config.data)?;
     let reserved_bytes = config.reserved.get();
     let volume = |VolumeFolder { path, media }| VolumeConfig { path, media, reserved_bytes };
     let volumes = folders.into_iter().map(volume).collect();
@@ -146,7 +151,7 @@ fn open(config: &Config, cluster: ozone_common::id::ClusterId, env: &Env) -> Res
     store.complete_since(together::since(env, &config.data, &store.usage(), identity.is_new())?);
     let used = store.usage().into_iter().filter(|volume| volume.failed.is_none()).map(|volume| volume.path);
     identity.remember(env, &config.data, used)?;
-    Ok((identity, store, term))
+    Ok((identity, store, term, marks))
 }
 
 /// Ready: an SCM hears from it, and all its disk volumes are in use.

@@ -13,6 +13,7 @@ mod error;
 mod log;
 mod metrics;
 mod prepare;
+mod rollback;
 #[cfg(test)]
 mod scale_test;
 mod server;

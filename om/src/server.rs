@@ -24,6 +24,7 @@ use crate::blocks::scm_client::{Scm, ScmClient};
 use crate::config::Config;
 use crate::core::Core;
 use crate::log::Log;
+use crate::rollback;
 use crate::service::Om;
 use crate::tables::{LAYOUT, TABLES};
 
@@ -200,6 +201,7 @@ pub(crate) async fn serve<L: Log>(
             stop.cancel();
         }
     });
+    tasks.spawn(rollback::run_loop(om.clone(), shutdown.clone()));
     tasks.spawn(key_purge::run_loop(om.clone(), wakers.clone(), shutdown.clone()));
     tasks.spawn(reclaim::run_loop(om.clone(), wakers.clone(), shutdown.clone()));
     tasks.spawn(grant_expiry::run_loop(om.clone(), wakers.clone(), shutdown.clone()));
@@ -219,5 +221,5 @@ pub(crate) async fn serve<L: Log>(
 
 /// Ready: leads, or follows a leader.
 fn ready<L: Log>(om: Arc<Om<L>>) -> status_http::Ready {
-    Arc::new(move || om.log.state().obstacle().map(str::to_owned).into_iter().collect())
+    Arc::new(move || om.log.state().obstacle().map(str::to_owned).into_iter().chain(om.fence.behind()).collect())
 }

@@ -34,6 +34,7 @@ fn encode(reply: Reply) -> Bytes {
     let op = match reply {
         Reply::Empty => Op::Empty(Empty {}),
         Reply::Allocated(ranges) => Op::AllocatedBlocks(AllocatedBlocks {
+            marks: None,
             min_replicas: ranges.first().map_or(0, |range| range.container.replication.min_replicas() as u32),
             ranges: ranges.into_iter().map(block_range).collect(),
         }),

@@ -4,6 +4,7 @@
 //! refuse what a deposed one still sends.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -25,23 +26,29 @@ pub struct Leading {
 }
 
 /// What a member knows of its own leading.
-pub(crate) struct Leadership(watch::Sender<Option<Leading>>);
-
-impl Default for Leadership {
-    fn default() -> Self {
-        Self(watch::Sender::new(None))
-    }
+#[derive(Default)]
+pub(crate) struct Leadership {
+    leading: watch::Sender<Option<Leading>>,
+    /// Whether another role has seen more of the SCM's history than this member has ([`crate::rollback`]).
+    is_suspended: AtomicBool,
 }
 
 impl Leadership {
-    /// The present time of leading; nothing on a follower.
+    /// The present time of leading; nothing on a follower, or while the leader's work is suspended.
     pub fn now(&self) -> Option<Leading> {
-        *self.0.borrow()
+        self.leading.borrow().filter(|_| !self.is_suspended.load(Ordering::SeqCst))
+    }
+
+    /// Suspends or resumes all work that only a leader may do.
+    pub fn suspend(&self, is_suspended: bool) {
+        if self.is_suspended.swap(is_suspended, Ordering::SeqCst) && !is_suspended {
+            self.leading.send_if_modified(|leading| leading.is_some());
+        }
     }
 
     /// Told at each change.
     pub fn changes(&self) -> watch::Receiver<Option<Leading>> {
-        self.0.subscribe()
+        self.leading.subscribe()
     }
 }
 
@@ -64,7 +71,7 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
 
 /// One look. False where the member and its status disagree.
 pub(crate) async fn look(scm: &Scm) -> bool {
-    let known = scm.leadership.now();
+    let known = *scm.leadership.leading.borrow();
     let status = scm.log.status();
     let leads = status.leader.then_some(status.term);
     if leads == known.map(|leading| leading.term) {
@@ -85,7 +92,7 @@ pub(crate) async fn look(scm: &Scm) -> bool {
             }
             None => tracing::info!("this SCM follows: it only watches datanodes"),
         }
-        scm.leadership.0.send_replace(leading);
+        scm.leadership.leading.send_replace(leading);
     }
     leads == leading.map(|leading| leading.term)
 }

@@ -18,6 +18,7 @@ mod log;
 mod metrics;
 pub mod observe;
 pub mod plan;
+mod rollback;
 mod scm;
 pub mod server;
 mod service;

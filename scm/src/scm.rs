@@ -26,6 +26,7 @@ use crate::observe::safe_mode::SafeMode;
 use crate::observe::topology::Topology;
 use crate::plan::placement::{Candidate, Insufficient, usable};
 use crate::plan::safemode::{self, Limits};
+use crate::rollback::Witnesses;
 use crate::tables::container;
 use crate::tables::node::{self, Node};
 use crate::tables::operation;
@@ -58,6 +59,7 @@ pub(crate) struct Scm {
     pub env: Env,
     pub log: SharedLog,
     pub leadership: Leadership,
+    pub witnesses: Witnesses,
     pub wakeups: Arc<Wakeups>,
     /// Short critical sections; never held across an await.
     pub seen: Mutex<Seen>,
@@ -112,6 +114,7 @@ impl Scm {
             env,
             log,
             leadership: Leadership::default(),
+            witnesses: Witnesses::default(),
             wakeups,
             seen: Mutex::new(seen),
             full_reports: Semaphore::new(1),

@@ -23,6 +23,7 @@ use crate::execute::{closer, deleter, packer, replicator, topology};
 use crate::executor::ScmExecutor;
 use crate::leading;
 use crate::log::{SharedLog, Wakeups};
+use crate::rollback;
 use crate::scm::Scm;
 use crate::service::calls::Calls;
 use crate::service::heartbeat::{self, HeartbeatService};
@@ -208,6 +209,7 @@ pub(crate) async fn serve(
         }
     });
     tasks.spawn(leading::run(scm.clone(), shutdown.clone()));
+    tasks.spawn(rollback::monitor::run(scm.clone(), shutdown.clone()));
     tasks.spawn(closer::run(scm.clone(), shutdown.clone()));
     tasks.spawn(deleter::run(scm.clone(), shutdown.clone()));
     tasks.spawn(replicator::run(scm.clone(), shutdown.clone()));
@@ -227,6 +229,7 @@ pub(crate) async fn serve(
 fn ready(scm: Arc<Scm>) -> status_http::Ready {
     Arc::new(move || {
         let mut reasons: Vec<String> = scm.log.status().obstacle().map(str::to_owned).into_iter().collect();
+        reasons.extend(scm.witnesses.confirmed_behind());
         let seen = scm.seen.lock();
         if seen.safe_mode.is_on() {
             let rules = seen.safe_mode.rules(seen.nodes.iter().count());

@@ -108,7 +108,7 @@ impl Caller {
     }
     pub(crate) async fn report_failed(&self, container: u64, epoch: u32, failed: &[u8]) -> Result<wire::ContainerInfo> {
         let failed = failed.iter().map(|n| Bytes::from(vec![*n; 16])).collect();
-        let request = wire::ReportFailedReplicas { container, epoch, failed, reason: "test".into() };
+        let request = wire::ReportFailedReplicas { container, epoch, failed, reason: "test".into(), marks: None };
         match self.call(scm_request::Op::ReportFailedReplicas(request)).await? {
             scm_response::Op::Container(container) => Ok(container),
             other => panic!("{other:?}"),
@@ -117,7 +117,9 @@ impl Caller {
     pub(crate) async fn delete(&self, om_sequence: u64, container: u64, first: u32, count: u32) -> Result<()> {
         let ranges = vec![wire::LocalRange { first, count }];
         let containers = vec![wire::ContainerBlocks { container, ranges }];
-        self.call(scm_request::Op::QueueDeletes(wire::QueueDeletes { om_sequence, containers })).await.map(|_| ())
+        self.call(scm_request::Op::QueueDeletes(wire::QueueDeletes { om_sequence, containers, marks: None }))
+            .await
+            .map(|_| ())
     }
 }
 

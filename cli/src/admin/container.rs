@@ -259,7 +259,7 @@ struct Unwell {
 }
 
 /// Containers by state, and closed ones by health, as the last look at all found them.
-pub(super) fn stats(found: &ReplicationReport) -> [(&'static str, u64); 10] {
+pub(super) fn stats(found: &ReplicationReport) -> [(&'static str, u64); 11] {
     let closed = found.healthy + found.under_replicated + found.over_replicated + found.missing + found.unhealthy;
     [
         ("OPEN", found.open),
@@ -272,6 +272,7 @@ pub(super) fn stats(found: &ReplicationReport) -> [(&'static str, u64); 10] {
         ("UNHEALTHY", found.unhealthy),
         ("MISSING", found.missing),
         ("MIS_REPLICATED", found.misplaced),
+        ("ROLLED_BACK", found.rolled_back),
     ]
 }
 

@@ -8,6 +8,7 @@ mod managers;
 mod open;
 mod pipeline;
 mod replication;
+mod rollback;
 mod safemode;
 
 use std::process::ExitCode;
@@ -59,6 +60,9 @@ enum Command {
     /// Balance between datanodes: replicas move from those that are fuller than others
     #[command(subcommand, name = "containerbalancer")]
     ContainerBalancer(balancer::Command),
+    /// Inspect or accept a start on older state
+    #[command(subcommand)]
+    Rollback(rollback::Command),
     /// The key-space manager
     #[command(subcommand)]
     Om(managers::Om),
@@ -79,6 +83,7 @@ impl Admin {
             Command::Pipeline(command) => command.run(&self.cluster, output),
             Command::ReplicationManager(command) => command.run(&self.cluster, output),
             Command::ContainerBalancer(command) => command.run(&self.cluster, output),
+            Command::Rollback(command) => command.run(&self.cluster, output),
             Command::Om(command) => command.run(&self.cluster, output),
             Command::Scm(command) => command.run(&self.cluster, output),
         };

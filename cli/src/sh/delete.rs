@@ -1,7 +1,5 @@
 //! Deleting with everything inside: asked first, then page by page.
 
-use std::io::{self, BufRead, IsTerminal, Write};
-
 use anyhow::{Result, bail};
 use clap::Args;
 use ozone_client::proto::om::v1::{self as om, BucketAddress};
@@ -10,6 +8,7 @@ use ozone_common::{Error, ErrorCode};
 
 use super::bucket;
 use super::list::Page;
+use crate::confirm;
 use crate::connect::Connection;
 use crate::exit::Usage;
 
@@ -38,16 +37,10 @@ impl Recursive {
         if !self.recursive || self.yes {
             return Ok(());
         }
-        if !io::stdin().is_terminal() {
-            return Err(Usage(format!("--recursive deletes {what}: say --yes where nobody can be asked")).into());
-        }
-        eprint!("delete {what}? Type `yes`: ");
-        io::stderr().flush()?;
-        let mut answer = String::new();
-        io::stdin().lock().read_line(&mut answer)?;
-        match answer.trim() {
-            "yes" => Ok(()),
-            _ => bail!("nothing was deleted"),
+        match confirm::ask(&format!("delete {what}?"))? {
+            Some(true) => Ok(()),
+            Some(false) => bail!("nothing was deleted"),
+            None => Err(Usage(format!("--recursive deletes {what}: say --yes where nobody can be asked")).into()),
         }
     }
 }

@@ -10,6 +10,7 @@
 
 mod backoff;
 mod hub;
+mod marks;
 mod orders;
 mod pending;
 mod register;
@@ -17,6 +18,7 @@ mod session;
 mod term;
 
 pub(crate) use hub::Hub;
+pub(crate) use marks::MarkFile;
 pub(crate) use orders::Orders;
 pub(crate) use register::Presence;
 pub(crate) use session::Reporter;

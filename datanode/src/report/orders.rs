@@ -8,12 +8,15 @@ use ozone_common::id::ContainerId;
 use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::convert::container_id;
-use ozone_proto::scm::v1::{CloseContainer, DeleteBlocks, DeleteReplica, PackContainer, ReplicateContainer};
+use ozone_proto::scm::v1::{
+    CloseContainer, DeleteBlocks, DeleteReplica, Marks, NodeMarks, PackContainer, ReplicateContainer,
+};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio_util::task::TaskTracker;
 
 use super::hub::Listener;
+use super::marks::MarkFile;
 use super::term::TermGuard;
 use crate::copy::Copier;
 use crate::metrics::ReportMetrics;
@@ -26,6 +29,7 @@ const COMMANDS_MAX: usize = 256;
 pub(crate) struct Orders {
     store: Arc<Store>,
     term: TermGuard,
+    marks: MarkFile,
     clock: Arc<dyn Clock>,
     places: Arc<Semaphore>,
     /// Transactions being carried out, and who is to be told: the SCM repeats itself, and its next leader asks again what the last one asked. It may ask for more of the same
@@ -43,18 +47,53 @@ impl Orders {
         store: Arc<Store>,
         copier: Arc<Copier>,
         term: TermGuard,
+        marks: MarkFile,
         clock: Arc<dyn Clock>,
         metrics: Arc<ReportMetrics>,
         tasks: TaskTracker,
     ) -> Arc<Self> {
         let places = Arc::new(Semaphore::new(COMMANDS_MAX));
         let failure_lines = RateLimit::every_ms(10_000);
-        Arc::new(Self { store, term, clock, places, deleting: Mutex::default(), copier, tasks, metrics, failure_lines })
+        Arc::new(Self {
+            store,
+            term,
+            marks,
+            clock,
+            places,
+            deleting: Mutex::default(),
+            copier,
+            tasks,
+            metrics,
+            failure_lines,
+        })
     }
 
     /// A place for one more command. cancel-safe.
     pub async fn place(&self) -> OwnedSemaphorePermit {
         self.places.clone().acquire_owned().await.expect("nobody closes this semaphore")
+    }
+
+    /// Returns a receiver of the marks that this datanode has stored.
+    pub fn watch_marks(&self) -> watch::Receiver<NodeMarks> {
+        self.marks.subscribe()
+    }
+
+    /// Returns the stored marks for a report, and marks them as seen in `stored`.
+    pub fn marks_to_report(&self, stored: &mut watch::Receiver<NodeMarks>) -> NodeMarks {
+        // ORDER: the marks before the term, because an accepted rollback stores them in the opposite order.
+        let marks = *stored.borrow_and_update();
+        NodeMarks { scm_term: self.term.highest(), ..marks }
+    }
+
+    /// Stores the managers' latest marks.
+    pub fn store_marks(self: &Arc<Self>, term: u64, marks: Marks, place: OwnedSemaphorePermit) {
+        let orders = self.clone();
+        self.tasks.spawn_blocking(move || {
+            if let Err(error) = orders.marks.update(marks, term, &orders.term) {
+                orders.failed("store marks", term, &error);
+            }
+            drop(place);
+        });
     }
 
     /// Begins to close a replica. That it is CLOSED is told by the store's changes.

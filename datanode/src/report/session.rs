@@ -131,6 +131,7 @@ impl Reporter {
         let first = NodeReport {
             register: Some(self.presence.register(&self.secret, &self.env)),
             sequence: 1,
+            marks: Some(self.orders.marks_to_report(&mut self.orders.watch_marks())),
             ..listening.next()
         };
         reports.try_send(first).map_err(|_| Error::internal("a fresh queue takes a report"))?;
@@ -179,9 +180,12 @@ impl Reporter {
             slot.send(NodeReport { sequence, ..report });
         };
         let mut next_beat = Instant::now() + heartbeat;
+        let (mut marks, mut has_new_marks) = (self.orders.watch_marks(), false);
         loop {
             let due = async {
                 tokio::select! {
+                    // The sender lives as long as `self.orders`.
+                    Ok(()) = marks.changed() => has_new_marks = true,
                     () = listening.listener.changed.notified() => {}
                     () = sleep_until(next_beat) => {}
                 }
@@ -193,8 +197,9 @@ impl Reporter {
                 slot = due => {
                     let slot = slot.map_err(|_| lost())?;
                     // A notice may be about what the last report told already.
-                    if listening.has_news() || Instant::now() >= next_beat {
-                        send(listening.next(), slot);
+                    if has_new_marks || listening.has_news() || Instant::now() >= next_beat {
+                        let marks = std::mem::take(&mut has_new_marks).then(|| self.orders.marks_to_report(&mut marks));
+                        send(NodeReport { marks, ..listening.next() }, slot);
                         next_beat = Instant::now() + heartbeat;
                     }
                 }
@@ -208,6 +213,7 @@ impl Reporter {
                         Some(Command::Replicate(replicate)) => self.orders.replicate(term, replicate),
                         Some(Command::Pack(pack)) => self.orders.pack(term, pack),
                         Some(Command::DeleteReplica(delete)) => self.orders.remove(term, delete, place),
+                        Some(Command::Marks(marks)) => self.orders.store_marks(term, marks, place),
                         Some(Command::FullReport(_)) => listening.tell_all(),
                         Some(Command::Refused(refused)) => {
                             let text = format!("the SCM ends the stream: {}", refused.reason);

@@ -28,7 +28,9 @@ impl TermGuard {
         let highest = if env.disk.exists(&path) {
             let refuse = |why: &dyn std::fmt::Display| Error::internal(format!("file `{}`: {why}", path.display()));
             let bytes = env.disk.read(&path).map_err(|error| refuse(&error))?;
-            parse(&bytes).ok_or_else(|| refuse(&"is not a term"))?
+            parse(&bytes).ok_or_else(|| {
+                refuse(&"is damaged; check that no replaced SCM is still running, then delete the file")
+            })?
         } else {
             0
         };
@@ -47,12 +49,29 @@ impl TermGuard {
             return Err(Error::new(ErrorCode::NotLeader, text));
         }
         if term > *highest {
-            let text = format!("{HEAD}{term}\n");
-            let written = self.env.disk.write_atomic(&self.path, text.as_bytes());
-            written.map_err(|error| Error::internal(format!("write `{}`: {error}", self.path.display())))?;
-            *highest = term;
+            self.store(&mut highest, term)?;
         }
         Ok(())
+    }
+
+    /// Makes `term` the highest term even if it is lower, after an admin has accepted a rollback of the SCM.
+    ///
+    /// # Errors
+    /// If the term cannot be made durable.
+    pub fn reset(&self, term: u64) -> Result<()> {
+        self.store(&mut self.highest.lock(), term)
+    }
+
+    fn store(&self, highest: &mut u64, term: u64) -> Result<()> {
+        let written = self.env.disk.write_atomic(&self.path, format!("{HEAD}{term}\n").as_bytes());
+        written.map_err(|error| Error::internal(format!("write `{}`: {error}", self.path.display())))?;
+        *highest = term;
+        Ok(())
+    }
+
+    /// Returns the highest term obeyed so far.
+    pub fn highest(&self) -> u64 {
+        *self.highest.lock()
     }
 
     /// Whether `term` is the highest so far, so that [`TermGuard::admit`] lets it through without the disk.

@@ -105,7 +105,9 @@ pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {
         return Ok(later.unwrap_or(Step::Idle));
     }
     let (from, through, blocks) = (plan.from, plan.through, plan.blocks);
-    let op = scm_request::Op::QueueDeletes(scm::QueueDeletes { om_sequence: through, containers: plan.containers });
+    om.admit_deletes().await?;
+    let deletes = scm::QueueDeletes { om_sequence: through, containers: plan.containers, marks: None };
+    let op = scm_request::Op::QueueDeletes(deletes);
     let scm_response::Op::Empty(_) = om.scm.call(op).await? else { return Err(unexpected("QueueDeletes")) };
     // ORDER: the rows go only after the SCM has their blocks durably. A crash in between sends the batch again.
     om.log.propose_internal(Command::Purged { from, through }).await?;

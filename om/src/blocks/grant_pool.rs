@@ -167,6 +167,7 @@ impl GrantPool {
             (SMALL_BLOCK_MAX as u64, SMALL_RESERVE)
         };
         let op = scm_request::Op::AllocateBlocks(scm::AllocateBlocks {
+            marks: None,
             replication: want.replication.to_string(),
             count,
             max_block_length: length,

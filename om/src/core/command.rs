@@ -254,6 +254,18 @@ pub enum Command {
         /// The last row's key.
         through: Bytes,
     },
+    /// Advances the OM's timeline.
+    Checkpoint {
+        /// The latest state of the SCM that the leader has seen.
+        scm: crate::tables::marks::ScmMark,
+    },
+    /// Continues with the current state although the SCM has seen a later one.
+    AcceptRollback {
+        /// The mark of the OM that the SCM holds.
+        lost: ozone_consensus::timeline::Mark,
+        /// The sequence number with which the OM continues; above any that the lost history issued.
+        next_sequence: u64,
+    },
     /// Adds a shard for new buckets.
     AddShard,
     /// Replaces a key's tags or S3 ACL, or changes its lock.
@@ -386,6 +398,8 @@ impl Command {
             | Self::Token(TokenChange::Cancel(_))
             | Self::PutPolicy { document: None, .. }
             | Self::Purged { .. }
+            | Self::Checkpoint { .. }
+            | Self::AcceptRollback { .. }
             | Self::Expire { .. }
             | Self::EventsTold { .. }
             | Self::DeletePath { .. }

@@ -27,6 +27,7 @@ mod history;
 pub(crate) mod identity;
 mod key;
 mod lock;
+mod marks;
 mod meta;
 mod multipart;
 mod multipart_checksum;
@@ -164,6 +165,10 @@ impl Executor for Core {
         change.command.frees()
     }
 
+    fn sequence_floor(change: &Change) -> u64 {
+        if let Command::AcceptRollback { next_sequence, .. } = change.command { next_sequence } else { 0 }
+    }
+
     fn execute(&mut self, view: &dyn Read, stamp: Stamp, change: Change) -> ozone_kvstore::Result<Effects<Hint>> {
         self.directories.begin(stamp);
         execute(&self.settings, &self.directories.beside(view), stamp, change)
@@ -226,6 +231,8 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, Stop> {
         Command::ReclaimParts { limit } => purge::reclaim_parts(tx, limit),
         Command::Expire { bucket, pass } => lifecycle::expire(tx, bucket, &pass),
         Command::EventsTold { bucket, through } => event::told(tx, bucket, through),
+        Command::Checkpoint { scm } => marks::checkpoint(tx, scm),
+        Command::AcceptRollback { lost, .. } => marks::accept_rollback(tx, lost),
         Command::AddShard => shard::add(tx),
         Command::SetMeta(set) => meta::set(tx, &set),
         Command::ChangeAcl { object, change } => acl::change(tx, &object, &change),

@@ -163,6 +163,7 @@ pub fn needs(op: &Op) -> Result<Vec<Need>, Error> {
         | Op::Status(_)
         | Op::GetShardMap(_)
         | Op::AddShard(_)
+        | Op::AcceptRollback(_)
         | Op::Group(_) => Ok(Vec::new()),
     }
 }

@@ -175,6 +175,8 @@ actions! {
     GetShardMap = "GET_SHARD_MAP", false;
     /// Have one more.
     AddShard = "ADD_SHARD", true;
+    /// Continue with older state.
+    AcceptRollback = "ACCEPT_ROLLBACK", true;
     /// Who belongs to the group of key-space managers.
     DescribeGroup = "DESCRIBE_GROUP", false;
     /// Change that, or who leads.
@@ -314,6 +316,7 @@ pub fn of(op: &Op) -> (Action, Resource) {
         Op::ChangeTenantUser(r) => (Action::ChangeTenantUser, Resource::Identity(format!("{}${}", r.tenant, r.user))),
         Op::Status(_) => (Action::Status, Resource::Cluster),
         Op::GetShardMap(_) => (Action::GetShardMap, Resource::Cluster),
+        Op::AcceptRollback(_) => (Action::AcceptRollback, Resource::Cluster),
         Op::AddShard(_) => (Action::AddShard, Resource::Cluster),
         Op::Group(r) => match r.command {
             Some(group_command::Command::Describe(_)) => (Action::DescribeGroup, Resource::Cluster),

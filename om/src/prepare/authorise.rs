@@ -78,7 +78,12 @@ pub fn authorise(identity: &Identity, action: Action, resource: &Resource) -> Re
             ErrorCode::Unauthenticated,
             format!("{} {resource}: a user is needed, and none is known", action.name()),
         )),
-        Action::ChangeGroup | Action::AddShard | Action::PutPolicy | Action::ListPolicies | Action::ChangeIdentity
+        Action::ChangeGroup
+        | Action::AddShard
+        | Action::AcceptRollback
+        | Action::PutPolicy
+        | Action::ListPolicies
+        | Action::ChangeIdentity
             if !identity.admin =>
         {
             denied("only admins do")

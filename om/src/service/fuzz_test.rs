@@ -151,6 +151,7 @@ fn samples() -> Vec<Op> {
         Op::Status(om::Status {}),
         Op::GetShardMap(om::GetShardMap {}),
         Op::AddShard(om::AddShard {}),
+        Op::AcceptRollback(om::AcceptRollback {}),
         Op::UpdateVolume(om::UpdateVolume {
             volume: "s3v".into(),
             owner: Some("bob".into()),

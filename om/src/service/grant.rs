@@ -47,7 +47,9 @@ impl<L: Log> Om<L> {
             max_block_length: request.max_block_length,
             exclude: request.exclude,
         };
+        self.admit_allocation().await?;
         let taken = self.pool.take(&want).await?;
+        self.record_allocation().await?;
         let acquire = AcquireGrant {
             holder: context.identity.client,
             replication: want.replication,
@@ -130,6 +132,7 @@ impl<L: Log> Om<L> {
             epoch: request.epoch,
             failed: request.failed,
             reason: request.reason.chars().take(200).collect(),
+            marks: None,
         });
         let scm_response::Op::Container(info) = self.scm.call(op).await? else {
             return Err(unexpected("ReportFailedReplicas"));

@@ -1,11 +1,11 @@
 //! Keys.
 
 use bytes::Bytes;
-use ozone_common::Error;
 use ozone_common::id::{BlockId, BucketId, ContainerId};
 use ozone_common::limits::STAT_KEYS_MAX;
 use ozone_common::name::KeyName;
 use ozone_common::tag::OBJECT_TAGS_MAX;
+use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 use ozone_proto::common::v1::{Block, LocatedBlock};
 use ozone_proto::om::v1::{self as om, om_response::Op};
@@ -71,7 +71,13 @@ impl<L: Log> Om<L> {
         }
         if !blocks.is_empty() {
             let containers: Vec<ContainerId> = blocks.iter().map(|(id, ..)| id.container()).collect();
-            let locations = self.locations.get(&containers, request.refresh).await?;
+            let locations = match self.locations.get(&containers, request.refresh).await {
+                Err(error) if error.code == ErrorCode::ContainerNotFound => {
+                    let replication = answer.info.as_ref().map_or("", |info| &info.replication).parse()?;
+                    Box::pin(self.locate_unrecorded(&containers, replication)).await?
+                }
+                found => found?,
+            };
             let now_ms = self.env.clock.now_ms();
             self.metrics.tokens.increment(blocks.len() as u64);
             answer.blocks = blocks

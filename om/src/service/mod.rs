@@ -12,6 +12,8 @@ mod grant;
 mod identity;
 mod key;
 mod multipart;
+#[cfg(test)]
+mod rollback_test;
 mod secret;
 #[cfg(test)]
 mod service_test;
@@ -51,6 +53,7 @@ use crate::metrics::Metrics;
 use crate::prepare::access;
 use crate::prepare::action::{self, Action, Resource};
 use crate::prepare::authorise::{Identity, authorise};
+use crate::rollback::{Fence, MarkedScm};
 
 /// The key-space manager, serving.
 pub(crate) struct Om<L> {
@@ -59,6 +62,7 @@ pub(crate) struct Om<L> {
     pub cluster: ClusterId,
     pub env: Env,
     pub scm: Arc<dyn Scm>,
+    pub fence: Fence,
     pub pool: Arc<GrantPool>,
     pub locations: Arc<LocationCache>,
     pub tokens: TokenMaker,
@@ -107,6 +111,8 @@ impl<L: Log> Om<L> {
     /// Puts the parts together.
     pub fn new(log: L, config: Config, cluster: ClusterId, key: TokenKey, env: Env, scm: Arc<dyn Scm>) -> Self {
         let metrics = Metrics::new();
+        let scm = Arc::new(MarkedScm::new(scm));
+        let fence = Fence::new(scm.clone(), env.clock.boot());
         let locations = Arc::new(LocationCache::new(
             scm.clone(),
             env.clock.clone(),
@@ -133,6 +139,7 @@ impl<L: Log> Om<L> {
             cluster,
             env,
             scm,
+            fence,
             pool,
             locations,
             tokens,
@@ -298,6 +305,10 @@ impl<L: Log> Om<L> {
             Op::ListIdentities(request) => self.list_identities(context, request).await,
             Op::ChangeTenantUser(request) => self.change_tenant_user(context, request).await,
             Op::Status(_) => self.status().await,
+            Op::AcceptRollback(_) => {
+                self.accept_rollback().await?;
+                self.status().await
+            }
             Op::GetShardMap(_) => self.shard_map().await,
             Op::AddShard(_) => self.change(context, Command::AddShard).await,
             Op::Group(command) => Ok(reply(om_response::Op::Group(self.log.administer(command).await?))),
@@ -319,6 +330,12 @@ impl<L: Log> Om<L> {
 
     /// Proposes a change of a call.
     async fn change(&self, context: &Context<'_>, command: Command) -> Result<Bytes, Error> {
+        self.admit_change().await?;
+        self.propose(context, command).await
+    }
+
+    /// Proposes a command of a call even if the OM is behind; for commands that write no rows.
+    async fn propose(&self, context: &Context<'_>, command: Command) -> Result<Bytes, Error> {
         let change = Change { by: context.caller(), needs: context.needs.clone(), command };
         self.log.propose(context.id(), change).await
     }

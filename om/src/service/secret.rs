@@ -22,6 +22,11 @@ impl<L: Log> Om<L> {
     pub(super) async fn get_secret(&self, context: &Context<'_>, request: om::GetSecret) -> Result<Bytes, Error> {
         let (user, fresh) = (check_name(request.user, "user")?, self.fresh_secret());
         if !request.another {
+            if let Err(refusal) = self.admit_change().await {
+                // An existing secret can still be read.
+                let existing = self.propose(context, Command::GetSecret { user, create: false, fresh }).await;
+                return existing.map_err(|error| if request.create { refusal } else { error });
+            }
             return self.change(context, Command::GetSecret { user, create: request.create, fresh }).await;
         }
         // As long as AWS's, which some clients check.

@@ -28,7 +28,7 @@ use crate::log::Log;
 
 pub(super) struct Setup {
     pub(super) om: Om<LocalLog>,
-    scm: Arc<FakeScm>,
+    pub(super) scm: Arc<FakeScm>,
     pub(super) clock: Arc<ManualClock>,
     secret: ClusterSecret,
     calls: AtomicU64,
@@ -46,6 +46,13 @@ pub(super) fn setup(room: u32, change: impl FnOnce(&mut Config)) -> Setup {
 }
 
 impl Setup {
+    /// Starts a new process on the same rows, in the next term.
+    pub(super) fn restart(self) -> Self {
+        let Om { log, config, cluster, env, .. } = self.om;
+        log.term.fetch_add(1, Ordering::SeqCst);
+        Self { om: Om::new(log, config, cluster, self.secret.token_key(), env, self.scm.clone()), ..self }
+    }
+
     pub(super) async fn call_as(
         &self,
         peer: Peer,

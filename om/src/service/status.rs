@@ -19,10 +19,12 @@ pub(super) struct Writable(Mutex<Option<(u64, Option<String>)>>);
 
 impl<L: Log> Om<L> {
     pub(super) async fn status(&self) -> Result<Bytes, Error> {
-        let obstacle = self.obstacle().await;
+        let behind = self.fence.behind();
+        let obstacle = if behind.is_some() { behind.clone() } else { self.obstacle().await };
         let state = self.log.state();
         Ok(reply(Op::Status(om::StatusReply {
             cluster: Bytes::copy_from_slice(self.cluster.as_bytes()),
+            behind: behind.unwrap_or_default(),
             term: state.term,
             applied: state.applied,
             leader: state.leader,

@@ -11,7 +11,7 @@ use ozone_common::env::mem_disk::MemDisk;
 use ozone_common::env::{Clock, Env, ManualClock, SeededRng};
 use ozone_common::id::ClientId;
 use ozone_common::{Error, ErrorCode};
-use ozone_consensus::executor::Stamp;
+use ozone_consensus::executor::{Executor, Stamp};
 use ozone_consensus::group::FIRST_LAYOUT;
 use ozone_kvstore::Store;
 use ozone_kvstore::mem::MemStore;
@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use crate::background::Wakers;
 use crate::blocks::scm_client::Scm;
 use crate::core::command::{Change, Command};
-use crate::core::{Settings, execute};
+use crate::core::{Core, Settings, execute};
 use crate::log::{Call, GroupState, Log};
 use crate::tables::TABLES;
 
@@ -35,12 +35,21 @@ pub(crate) struct LocalLog {
     wakers: Arc<Wakers>,
     inner: Mutex<(u64, BTreeMap<(ClientId, u64), Result<Bytes, Error>>)>,
     pub members: AtomicU64,
+    pub term: AtomicU64,
 }
 
 impl LocalLog {
     pub fn new(clock: Arc<dyn Clock>, settings: Settings, wakers: Arc<Wakers>) -> Self {
         let store = Arc::new(MemStore::new(Arc::new(MemDisk::new()), TABLES));
-        Self { store, clock, settings, wakers, inner: Mutex::default(), members: AtomicU64::new(1) }
+        Self {
+            store,
+            clock,
+            settings,
+            wakers,
+            inner: Mutex::default(),
+            members: AtomicU64::new(1),
+            term: AtomicU64::new(1),
+        }
     }
 
     fn execute(&self, call: Option<Call>, change: Change) -> Result<Bytes, Error> {
@@ -49,8 +58,9 @@ impl LocalLog {
         if let Some(answer) = id.and_then(|id| inner.1.get(&id)) {
             return answer.clone();
         }
-        inner.0 += 1;
-        let stamp = Stamp { now_ms: self.clock.now_ms(), term: 1, sequence: inner.0, layout: FIRST_LAYOUT };
+        inner.0 = Core::sequence_floor(&change).max(inner.0 + 1);
+        let term = self.term.load(Ordering::SeqCst);
+        let stamp = Stamp { now_ms: self.clock.now_ms(), term, sequence: inner.0, layout: FIRST_LAYOUT };
         let effects =
             execute(&self.settings, &*self.store, stamp, change).map_err(|error| crate::error::store(&error))?;
         self.store.write(&effects.rows).map_err(|error| crate::error::store(&error))?;
@@ -96,6 +106,8 @@ pub(crate) struct FakeScm {
     pub containers: Mutex<BTreeMap<u64, (u32, u32, Vec<NodeAddress>)>>,
     /// Blocks to delete, as queued.
     pub deletes: Mutex<Vec<scm::QueueDeletes>>,
+    /// Its answer to a comparison of marks; `None` for an SCM of an earlier release, which keeps none.
+    pub marks: Mutex<Option<scm::MarksCompared>>,
 }
 
 pub(crate) fn node(number: u8) -> NodeAddress {
@@ -110,6 +122,7 @@ impl FakeScm {
             calls: Mutex::default(),
             containers: Mutex::default(),
             deletes: Mutex::default(),
+            marks: Mutex::default(),
         }
     }
 
@@ -148,7 +161,9 @@ impl FakeScm {
                     entry.0 += count;
                     left -= count;
                 }
-                scm_response::Op::AllocatedBlocks(scm::AllocatedBlocks { ranges, min_replicas: 2 })
+                let marks = scm::Marks { container: containers.len() as u64, ..Default::default() };
+                let marks = self.marks.lock().is_some().then_some(marks);
+                scm_response::Op::AllocatedBlocks(scm::AllocatedBlocks { ranges, min_replicas: 2, marks })
             }
             scm_request::Op::GetContainers(request) => {
                 let known =
@@ -168,6 +183,15 @@ impl FakeScm {
                 scm_response::Op::Empty(scm::Empty {})
             }
             scm_request::Op::SafeModeStatus(_) => scm_response::Op::SafeMode(scm::SafeModeReply::default()),
+            scm_request::Op::CompareMarks(request) => {
+                let mut state = self.marks.lock();
+                let state = state.as_mut().ok_or_else(|| Error::new(ErrorCode::NotSupported, "unknown operation"))?;
+                let stored = state.marks.get_or_insert_default().om.get_or_insert_default();
+                if request.om_verified == Some(*stored) {
+                    *stored = request.marks.and_then(|marks| marks.om).unwrap_or_default();
+                }
+                scm_response::Op::MarksCompared(state.clone())
+            }
             other => panic!("the OM does not call {other:?}"),
         })
     }

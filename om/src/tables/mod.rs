@@ -13,6 +13,7 @@ pub mod grant;
 pub mod identity;
 pub mod key;
 pub mod lifecycle;
+pub mod marks;
 pub mod meta;
 pub mod open;
 pub mod part;

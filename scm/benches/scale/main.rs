@@ -93,7 +93,7 @@ async fn load(world: Arc<World>, om: Caller) {
                 ranges: vec![wire::LocalRange { first: 1 + sequence as u32 % BLOCKS, count: 1 }],
             };
             let containers = (0..DELETES.min(world.cluster.containers / 10)).map(one).collect();
-            let delete = wire::QueueDeletes { om_sequence: sequence, containers };
+            let delete = wire::QueueDeletes { om_sequence: sequence, containers, marks: None };
             om.call(scm_request::Op::QueueDeletes(delete)).await.expect("deletes are taken over");
         }
     }

@@ -12,6 +12,8 @@ use crate::tables::switch::{Switch, Work};
 /// A change of the SCM's state.
 #[derive(Clone, Debug)]
 pub enum Command {
+    /// Stores high-water marks, or accepts a rollback.
+    Marks(super::marks::MarkChange),
     /// Hands out block ids.
     AllocateBlocks(AllocateBlocks),
     /// A writer lost replicas: logs (container, epoch + 1, survivors) before anything is committed on fewer replicas.

@@ -8,6 +8,7 @@ pub mod invariants;
 mod allocate;
 mod container;
 pub mod deletion_log;
+pub mod marks;
 mod node;
 pub mod packing;
 
@@ -19,6 +20,7 @@ use ozone_consensus::executor::Stamp;
 use ozone_kvstore::{Batch, Read, Result};
 
 use crate::tables::container::Container;
+use crate::tables::marks::TIMELINE;
 use crate::tables::node::Node;
 pub use command::{AllocateBlocks, Command};
 
@@ -84,7 +86,18 @@ impl Outcome {
 /// # Errors
 /// Only where the view cannot be read.
 pub fn execute(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcome> {
+    // Storing a mark must not create a new one, and registrations go on while the SCM is behind.
+    let advances = !matches!(command, Command::Marks(_) | Command::RegisterNode { .. });
+    let mut outcome = run(view, stamp, command)?;
+    if advances && !outcome.rows.is_empty() {
+        TIMELINE.advance(view, stamp, &mut outcome.rows)?;
+    }
+    Ok(outcome)
+}
+
+fn run(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcome> {
     match command {
+        Command::Marks(change) => marks::change(view, stamp, change),
         Command::AllocateBlocks(request) => allocate::allocate_blocks(view, stamp, request),
         Command::ReportFailedReplicas { container, epoch, failed } => {
             container::report_failed_replicas(view, container, epoch, &failed)

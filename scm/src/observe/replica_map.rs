@@ -127,6 +127,11 @@ impl ReplicaMap {
         changed
     }
 
+    /// Returns every container with a reported replica, in no particular order.
+    pub fn reported_containers(&self) -> Vec<ContainerId> {
+        self.containers.keys().copied().collect()
+    }
+
     /// False where it was there already, the same in all.
     fn put(&mut self, id: ContainerId, seen: SeenReplica) -> bool {
         let holdings = &mut self.nodes[seen.node as usize];

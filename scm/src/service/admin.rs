@@ -13,6 +13,7 @@ use crate::core::Command;
 use crate::execute::reconcile::reconcile;
 use crate::executor::{address, container_info};
 use crate::observe::node_health;
+use crate::observe::replica_map::SeenReplica;
 use crate::plan::replication::Health;
 use crate::scm::{Scm, storage};
 use crate::tables::container::{self, Container, ContainerState, Phase};
@@ -39,16 +40,8 @@ fn info(scm: &Scm, nodes: &BTreeMap<DatanodeId, Node>, container: &Container) ->
             info.used_bytes = info.used_bytes.max(replica.used);
             info.block_count = info.block_count.max(replica.blocks());
         }
-        info.replicas.push(wire::ReplicaInfo {
-            address: nodes.get(&id).map(address),
-            state: replica.state().as_str_name().trim_start_matches("REPLICA_STATE_").to_owned(),
-            epoch: replica.epoch(),
-            used: replica.used,
-            blocks: replica.blocks(),
-            digest: replica.digest().map(|digest| Bytes::copy_from_slice(digest)).unwrap_or_default(),
-            member,
-            shard: container.replication.scheme().map_or(0, |_| replica.place()),
-        });
+        let shard = container.replication.scheme().map_or(0, |_| replica.place());
+        info.replicas.push(wire::ReplicaInfo { member, shard, ..replica_info(nodes, id, replica) });
     }
     drop(seen);
     info.replicas.sort_by(|a, b| a.address.as_ref().map(|a| &a.datanode).cmp(&b.address.as_ref().map(|b| &b.datanode)));
@@ -63,10 +56,7 @@ fn info(scm: &Scm, nodes: &BTreeMap<DatanodeId, Node>, container: &Container) ->
 }
 
 pub(super) async fn get_containers(scm: &Scm, request: &wire::GetContainers) -> Result<wire::ContainerList> {
-    if request.containers.len() > CONTAINERS_MAX {
-        let text = format!("{} containers; at most {CONTAINERS_MAX} at once", request.containers.len());
-        return Err(Error::invalid(text));
-    }
+    check_count(&request.containers)?;
     scm.log.read_barrier().await?;
     let nodes = nodes(scm)?;
     let mut list = wire::ContainerList::default();
@@ -77,6 +67,39 @@ pub(super) async fn get_containers(scm: &Scm, request: &wire::GetContainers) -> 
         list.containers.push(info(scm, &nodes, &found.ok_or_else(missing)?)?);
     }
     Ok(list)
+}
+
+/// Returns the reported replicas of containers. It needs no record of them, so it works after a rollback of the SCM.
+pub(super) fn get_replicas(scm: &Scm, request: &wire::GetReplicas) -> Result<wire::ContainerList> {
+    check_count(&request.containers)?;
+    let nodes = nodes(scm)?;
+    let seen = scm.seen.lock();
+    let mut list = wire::ContainerList::default();
+    for id in &request.containers {
+        let replicas = seen.replicas.get(container_id(*id)?).map(|(node, replica)| replica_info(&nodes, node, replica));
+        list.containers.push(wire::ContainerInfo { id: *id, replicas: replicas.collect(), ..Default::default() });
+    }
+    Ok(list)
+}
+
+fn check_count(containers: &[u64]) -> Result<()> {
+    if containers.len() > CONTAINERS_MAX {
+        return Err(Error::invalid(format!("{} containers; at most {CONTAINERS_MAX} at once", containers.len())));
+    }
+    Ok(())
+}
+
+fn replica_info(nodes: &BTreeMap<DatanodeId, Node>, node: DatanodeId, replica: &SeenReplica) -> wire::ReplicaInfo {
+    wire::ReplicaInfo {
+        address: nodes.get(&node).map(address),
+        state: replica.state().as_str_name().trim_start_matches("REPLICA_STATE_").to_owned(),
+        epoch: replica.epoch(),
+        used: replica.used,
+        blocks: replica.blocks(),
+        digest: replica.digest().map(|digest| Bytes::copy_from_slice(digest)).unwrap_or_default(),
+        member: false,
+        shard: replica.place(),
+    }
 }
 
 pub(super) async fn close_containers(scm: &Scm, request: &wire::CloseContainers) -> Result<wire::ContainerList> {
@@ -174,6 +197,8 @@ pub(super) async fn list_containers(scm: &Scm, request: &wire::ListContainers) -
 }
 
 pub(super) fn safe_mode(scm: &Scm) -> wire::SafeModeReply {
+    let behind = scm.witnesses.confirmed_behind();
+    let behind = behind.map(|status| wire::SafeModeRule { name: "RollbackRule".into(), satisfied: false, status });
     let now = scm.env.clock.boot();
     let seen = scm.seen.lock();
     let healthy = seen.nodes.count(node_health::Health::Healthy, now, &scm.intervals());
@@ -183,8 +208,8 @@ pub(super) fn safe_mode(scm: &Scm) -> wire::SafeModeReply {
         status: rule.status,
     };
     wire::SafeModeReply {
-        in_safe_mode: seen.safe_mode.is_on(),
-        rules: seen.safe_mode.rules(healthy).into_iter().map(rule).collect(),
+        in_safe_mode: seen.safe_mode.is_on() || behind.is_some(),
+        rules: seen.safe_mode.rules(healthy).into_iter().map(rule).chain(behind).collect(),
     }
 }
 
@@ -199,6 +224,7 @@ pub(super) async fn replication(scm: &Scm) -> Result<wire::ReplicationReport> {
     let stopped = !scm.steering().await?.repairs;
     let in_phase = container::count_phases(&*scm.log.store()).map_err(storage)?;
     let of_state = |state| phases(state).iter().filter_map(|phase| in_phase.get(phase)).sum();
+    let rolled_back = scm.witnesses.affected_containers();
     let report = scm.replication.lock();
     let count = |health| report.counts.get(&health).copied().unwrap_or(0);
     let worst = report.worst.iter().map(|(id, health, copies)| wire::ContainerHealth {
@@ -207,6 +233,7 @@ pub(super) async fn replication(scm: &Scm) -> Result<wire::ReplicationReport> {
         copies: *copies as u32,
     });
     Ok(wire::ReplicationReport {
+        rolled_back,
         healthy: count(Health::Healthy),
         under_replicated: count(Health::UnderReplicated),
         over_replicated: count(Health::OverReplicated),

@@ -17,6 +17,7 @@ use prost::Message;
 
 use super::{admin, block, nodes, steer};
 use crate::log::Call;
+use crate::rollback::{self, calls as marks};
 use crate::scm::Scm;
 
 /// Serves [`ScmRequest`]s.
@@ -45,6 +46,10 @@ fn describe(op: &Op) -> (&'static str, Needs) {
         Op::AllocateBlocks(_) => ("ALLOCATE_BLOCK", Needs::Om),
         Op::ReportFailedReplicas(_) => ("REPORT_FAILED_REPLICAS", Needs::Om),
         Op::QueueDeletes(_) => ("DELETE_KEY_BLOCK", Needs::Om),
+        Op::CompareMarks(_) => ("COMPARE_MARKS", Needs::Om),
+        Op::RollbackStatus(_) => ("GET_ROLLBACK_STATUS", Needs::Anyone),
+        Op::AcceptRollback(_) => ("ACCEPT_ROLLBACK", Needs::Admin),
+        Op::GetReplicas(_) => ("GET_REPLICAS", Needs::Anyone),
         Op::GetContainers(_) => ("GET_CONTAINER", Needs::Anyone),
         Op::SafeModeStatus(_) => ("IN_SAFE_MODE", Needs::Anyone),
         Op::ListNodes(_) => ("LIST_NODE", Needs::Anyone),
@@ -93,6 +98,8 @@ impl Calls {
             // Before anything is judged by what was seen here. Nothing is audited: the leader will.
             self.require_leader().await?;
         }
+        // The OM compares marks several times a second, which would fill the audit log.
+        let is_routine = matches!(op, Op::CompareMarks(_));
         let allowed = authorise(needs, &call.peer, &call.user, &self.0.config.admins);
         let outcome = match allowed {
             Ok(()) => self.carry_out(op, &call).await,
@@ -103,7 +110,7 @@ impl Calls {
         {
             self.0.log.report_damage(&error.message);
         }
-        if needs != Needs::Anyone {
+        if needs != Needs::Anyone && !(is_routine && outcome.is_ok()) {
             let who = if call.user.is_empty() || needs == Needs::Om && call.peer.proven {
                 format!("{:?}", call.peer.role)
             } else {
@@ -131,10 +138,21 @@ impl Calls {
     async fn carry_out(&self, op: Op, call: &IncomingCall) -> Result<Bytes> {
         let scm = &self.0;
         let id = Call { client: call.peer.client, sequence: call.sequence, lowest_unanswered: call.lowest_unanswered };
+        require_current_state(scm, &op).await?;
         match op {
-            Op::AllocateBlocks(request) => block::allocate(scm, id, &request).await,
+            Op::AllocateBlocks(request) => marks::with_marks(scm, block::allocate(scm, id, &request).await?),
+            Op::CompareMarks(request) => {
+                marks::compare(scm, &request).await.map(scm_response::Op::MarksCompared).map(encode)
+            }
+            Op::RollbackStatus(_) => marks::status(scm).await.map(scm_response::Op::Rollback).map(encode),
+            Op::AcceptRollback(request) => {
+                marks::accept(scm, &request).await.map(scm_response::Op::Rollback).map(encode)
+            }
+            Op::GetReplicas(request) => {
+                admin::get_replicas(scm, &request).map(scm_response::Op::Containers).map(encode)
+            }
             Op::ReportFailedReplicas(request) => block::report_failed_replicas(scm, id, &request).await,
-            Op::QueueDeletes(request) => block::queue_deletes(scm, id, &request).await,
+            Op::QueueDeletes(request) => block::queue_deletes(scm, id, &marks::without_unrecorded(scm, request)?).await,
             Op::GetContainers(request) => {
                 admin::get_containers(scm, &request).await.map(scm_response::Op::Containers).map(encode)
             }
@@ -166,6 +184,22 @@ impl Calls {
             }
             Op::Group(command) => scm.log.administer(command).await.map(scm_response::Op::Group).map(encode),
         }
+    }
+}
+
+/// Refuses the operations that an SCM on older state must not carry out. A health report is among them, because it would
+/// leave out the containers that the SCM has lost.
+async fn require_current_state(scm: &Scm, op: &Op) -> Result<()> {
+    match op {
+        Op::AllocateBlocks(request) => marks::admit_om(scm, request.marks).await,
+        Op::ReportFailedReplicas(request) => marks::admit_om(scm, request.marks).await,
+        Op::QueueDeletes(request) => marks::admit_om(scm, request.marks).await,
+        Op::CloseContainers(_)
+        | Op::ReconcileContainers(_)
+        | Op::SetNodeOperation(_)
+        | Op::ExitSafeMode(_)
+        | Op::ReplicationStatus(_) => rollback::require_current(scm).await,
+        _ => Ok(()),
     }
 }
 

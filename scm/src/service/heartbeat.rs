@@ -33,6 +33,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::core::Command;
 use crate::execute::queue::{COMMANDS_MAX, Outgoing};
 use crate::observe::full_report::Part;
+use crate::rollback;
 use crate::scm::{Scm, storage};
 use crate::tables::node::{self, Node};
 use crate::tables::sequence::Sequence;
@@ -102,6 +103,8 @@ async fn serve(scm: &Scm, door: &Doorkeeper, reports: &mut Streaming<NodeReport>
     if !first.full {
         send(&queue, scm, node_command::Command::FullReport(SendFullReport {})).await;
     }
+    // ORDER: before the queue opens, so that an SCM that is behind sends this datanode no command.
+    rollback::observe_report(scm, node, &first);
     scm.queues.open(node, stream, queue);
     scm.wakeups.deletes_changed.notify_one();
     let mut report = first;
@@ -278,6 +281,8 @@ impl Scm {
     /// Takes a report in; false where the stream was replaced by another of the node.
     pub(crate) fn take_report(&self, node: DatanodeId, stream: u64, report: NodeReport) -> bool {
         let now = self.env.clock.boot();
+        // ORDER: first, so that an SCM that is behind never acts on the report.
+        rollback::observe_report(self, node, &report);
         let replicas = parse_replicas(node, &report.containers);
         let part = Part::of(&report);
         let last_container = part.map(|_| Sequence::Container.last(&*self.log.store()));

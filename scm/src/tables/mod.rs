@@ -5,6 +5,7 @@
 
 pub mod container;
 pub mod deleted_block;
+pub mod marks;
 pub mod node;
 pub mod operation;
 pub mod packing;

@@ -1,0 +1,31 @@
+//! Asks the user before a command destroys something.
+
+use std::io::{self, IsTerminal, Write};
+
+use anyhow::{Result, bail};
+
+use crate::exit::Usage;
+
+/// Shows `prompt` and returns whether the user typed `yes`; `None` if standard input is not a terminal.
+pub fn ask(prompt: &str) -> io::Result<Option<bool>> {
+    if !io::stdin().is_terminal() {
+        return Ok(None);
+    }
+    eprint!("{prompt} Type `yes`: ");
+    io::stderr().flush()?;
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    Ok(Some(answer.trim() == "yes"))
+}
+
+/// States the `effect` of a command and returns once the user has confirmed it.
+///
+/// # Errors
+/// `Usage` if standard input is not a terminal; another error if the answer is not `yes`.
+pub fn confirm(effect: &str) -> Result<()> {
+    match ask(&format!("{effect}. Continue?"))? {
+        Some(true) => Ok(()),
+        Some(false) => bail!("nothing was changed"),
+        None => Err(Usage(format!("{effect}. Pass --yes to confirm")).into()),
+    }
+}

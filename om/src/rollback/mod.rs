@@ -1,0 +1,299 @@
+//! Detects that the OM started on older state, and fences it if it did (docs/rollback.md).
+//!
+//! After changes, the leader logs a checkpoint and has the SCM store its mark. The OM is *behind* if its timeline does
+//! not contain the mark that the SCM holds. It then refuses all changes and frees no blocks, but it still answers reads.
+//!
+//! The same exchange gives the OM its mark of the SCM, which it stores before it grants the ids of an allocation.
+
+mod marked_scm;
+pub(crate) mod unrecorded;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use metrics::gauge;
+use ozone_common::telemetry::RateLimit;
+use ozone_common::{Error, ErrorCode, RetryClass};
+use ozone_consensus::timeline::Mark;
+use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use self::marked_scm::MarkedScm;
+use crate::blocks::scm_client::unexpected;
+use crate::core::command::Command;
+use crate::error::store;
+use crate::log::Log;
+use crate::service::Om;
+use crate::tables::marks::{self, TIMELINE};
+
+/// How often the leader checks for changes that need a checkpoint. A copy of the OM that is older by less than this
+/// cannot be detected.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the marks are compared when nothing changes.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long after the start of the process changes wait for the first comparison. If the SCM does not answer in that
+/// time, changes that need no blocks go ahead.
+const FIRST_COMPARISON_WAIT: Duration = Duration::from_secs(5);
+/// The minimum of that wait.
+const FIRST_COMPARISON_WAIT_MIN: Duration = Duration::from_secs(1);
+/// Sequence numbers that are skipped after a rollback, beyond the SCM's mark. They are the source of version, bucket
+/// and grant ids, and the lost history may have issued more after its last checkpoint.
+const SKIPPED_SEQUENCES: u64 = 1 << 24;
+
+/// The result of the last comparison.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+enum Verdict {
+    /// No comparison has succeeded yet.
+    #[default]
+    Unknown,
+    /// Neither manager is behind.
+    Current,
+    /// The SCM is behind, with its cause and next step.
+    ScmBehind(String),
+    /// This OM is behind.
+    Behind {
+        /// The mark that the SCM holds.
+        lost: Mark,
+        /// The highest sequence number of the OM that the SCM has seen.
+        sequence: u64,
+    },
+}
+
+/// The state of the exchange with the SCM.
+#[derive(Default)]
+struct Exchange {
+    /// The log index up to which all changes are covered by a checkpoint.
+    covered: u64,
+    /// The mark that the SCM last returned, if the timeline contains it.
+    verified: Option<Mark>,
+    /// Whether the SCM holds the latest checkpoint.
+    is_recorded: bool,
+    /// Whether no datanode had presented its marks to the SCM yet.
+    datanodes_pending: bool,
+}
+
+/// The OM's fence against rollbacks.
+pub(crate) struct Fence {
+    scm: Arc<MarkedScm>,
+    /// The boot time at the start of the process.
+    started: Duration,
+    /// Whether changes may go ahead without looking at `verdict`.
+    is_open: AtomicBool,
+    verdict: Mutex<Verdict>,
+    /// Held during a comparison, so that concurrent callers do not each log a checkpoint.
+    exchange: tokio::sync::Mutex<Exchange>,
+}
+
+impl Fence {
+    pub fn new(scm: Arc<MarkedScm>, started: Duration) -> Self {
+        let (is_open, verdict, exchange) = Default::default();
+        Self { scm, started, is_open, verdict, exchange }
+    }
+
+    /// Returns the cause and the next step if this OM is behind.
+    pub fn behind(&self) -> Option<String> {
+        let Verdict::Behind { lost, sequence } = *self.verdict.lock() else { return None };
+        let seen = if sequence > lost.sequence { format!("command {sequence}") } else { lost.to_string() };
+        Some(format!(
+            "the OM's state is older than the cluster's, so it refuses changes and frees no blocks: the SCM has seen \
+             {seen}, which the OM does not have. Stop all OMs and start them on their newest data directories; if \
+             those are lost, see `ozone admin rollback accept --help`"
+        ))
+    }
+
+    fn refuse_if_behind(&self) -> Result<(), Error> {
+        self.behind().map_or(Ok(()), |cause| Err(refusal(cause)))
+    }
+
+    fn refuse_if_either_is_behind(&self) -> Result<(), Error> {
+        if let Verdict::ScmBehind(cause) = &*self.verdict.lock() {
+            return Err(refusal(cause.clone()));
+        }
+        self.refuse_if_behind()
+    }
+
+    fn is_unknown(&self) -> bool {
+        *self.verdict.lock() == Verdict::Unknown
+    }
+
+    fn conclude(&self, verdict: Verdict) {
+        let is_behind = matches!(verdict, Verdict::Behind { .. });
+        let mut current = self.verdict.lock();
+        self.is_open.store(!is_behind, Ordering::Relaxed);
+        *current = verdict;
+        gauge!("ozone_om_state_behind").set(f64::from(u8::from(is_behind)));
+    }
+}
+
+/// A retry is pointless until an admin acts.
+fn refusal(cause: String) -> Error {
+    Error::new(ErrorCode::SafeMode, cause).with_retry(RetryClass::Never)
+}
+
+impl<L: Log> Om<L> {
+    /// Refuses a change while this OM is behind. The first change after a start waits for the comparison.
+    pub(crate) async fn admit_change(&self) -> Result<(), Error> {
+        if self.fence.is_open.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        if self.fence.is_unknown() {
+            // A missing quorum is reported as such, and does not use up the wait for the SCM.
+            self.log.read_barrier().await?;
+            let running = self.env.clock.boot().saturating_sub(self.fence.started);
+            let wait = FIRST_COMPARISON_WAIT.saturating_sub(running).max(FIRST_COMPARISON_WAIT_MIN);
+            let cause = match tokio::time::timeout(wait, Box::pin(self.compare_once())).await {
+                Ok(compared) => compared.err().map(|error| error.to_string()),
+                Err(elapsed) => Some(elapsed.to_string()),
+            };
+            let verdict = self.fence.verdict.lock();
+            if *verdict == Verdict::Unknown && !self.fence.is_open.swap(true, Ordering::Relaxed) {
+                tracing::warn!(cause, "failed to compare marks with the SCM; accepting changes that need no blocks");
+            }
+        }
+        self.fence.refuse_if_behind()
+    }
+
+    /// Refuses to issue block ids unless the marks were compared and neither manager is behind.
+    pub(crate) async fn admit_allocation(&self) -> Result<(), Error> {
+        if self.fence.is_unknown() {
+            self.compare_once().await?;
+        }
+        // Another member may have led since this one last compared.
+        self.fence.scm.raise(marks::scm(&*self.log.store()).map_err(|error| store(&error))?);
+        self.fence.refuse_if_either_is_behind()
+    }
+
+    /// Stores the SCM's mark of the latest allocation. Its ids may be granted only afterwards: otherwise an SCM that is
+    /// restored from before the allocation could issue them again.
+    pub(crate) async fn record_allocation(&self) -> Result<(), Error> {
+        let stored = marks::scm(&*self.log.store()).map_err(|error| store(&error))?;
+        let scm = self.fence.scm.raise(stored);
+        if scm != stored {
+            self.log.propose_internal(Command::Checkpoint { scm }).await?;
+        }
+        Ok(())
+    }
+
+    /// Refuses to free blocks unless the SCM holds a checkpoint of the current state. So no older copy of the OM can
+    /// later reuse the queue positions of these deletes undetected.
+    pub(crate) async fn admit_deletes(&self) -> Result<(), Error> {
+        let mut exchange = self.fence.exchange.lock().await;
+        self.compare(&mut exchange).await?;
+        if !exchange.is_recorded {
+            // The first comparison only verifies the SCM's mark.
+            self.compare(&mut exchange).await?;
+        }
+        self.fence.refuse_if_either_is_behind()?;
+        if exchange.datanodes_pending || !exchange.is_recorded {
+            let message = "deletes wait until a datanode has confirmed that the OM's and the SCM's state are current";
+            return Err(Error::new(ErrorCode::SafeMode, message));
+        }
+        Ok(())
+    }
+
+    /// Continues with the current state although the SCM has seen a later one.
+    pub(crate) async fn accept_rollback(&self) -> Result<(), Error> {
+        let mut exchange = self.fence.exchange.lock().await;
+        self.compare(&mut exchange).await?;
+        let Verdict::Behind { lost, sequence } = *self.fence.verdict.lock() else {
+            return Err(Error::invalid("the OM is not behind, so there is no rollback to accept"));
+        };
+        let next_sequence = sequence.saturating_add(SKIPPED_SEQUENCES);
+        self.log.propose_internal(Command::AcceptRollback { lost, next_sequence }).await?;
+        tracing::warn!(%lost, "an admin accepted the rollback of the OM; it continues with its older state");
+        self.compare(&mut exchange).await
+    }
+
+    /// Compares the marks unless another caller has done so meanwhile.
+    async fn compare_once(&self) -> Result<(), Error> {
+        let mut exchange = self.fence.exchange.lock().await;
+        if self.fence.is_unknown() { self.compare(&mut exchange).await } else { Ok(()) }
+    }
+
+    /// Logs a checkpoint if one is due, exchanges marks with the SCM and updates the verdict.
+    async fn compare(&self, exchange: &mut Exchange) -> Result<(), Error> {
+        let stored = marks::scm(&*self.log.store()).map_err(|error| store(&error))?;
+        let (seen, state) = (self.fence.scm.raise(stored), self.log.state());
+        if state.leader && self.fence.behind().is_none() && (state.applied > exchange.covered || seen != stored) {
+            exchange.is_recorded = false;
+            self.log.propose_internal(Command::Checkpoint { scm: seen }).await?;
+            // The checkpoint is in the next entry at the earliest, and covers everything up to its own entry.
+            exchange.covered = state.applied + 1;
+        }
+        let head = TIMELINE.head(&*self.log.store()).map_err(|error| store(&error))?;
+        let request = scm::CompareMarks {
+            marks: Some(scm::Marks { om: head.into(), ..seen.into() }),
+            om_verified: exchange.verified.filter(|_| state.leader).and_then(Into::into),
+        };
+        let reply = match self.scm.call(scm_request::Op::CompareMarks(request)).await {
+            Ok(scm_response::Op::MarksCompared(reply)) => reply,
+            Ok(_) => return Err(unexpected("CompareMarks")),
+            // An SCM of an earlier release keeps no marks.
+            Err(error) if error.code == ErrorCode::NotSupported => {
+                scm::MarksCompared { marks: request.marks, ..Default::default() }
+            }
+            Err(error) => return Err(error),
+        };
+        // ORDER: after the SCM's answer. The rows then contain every mark that this group's history ever gave it.
+        self.log.read_barrier().await?;
+        let (view, marks) = (self.log.store(), reply.marks.unwrap_or_default());
+        let held = Mark::from(marks.om);
+        let latest = TIMELINE.head(&*view).map_err(|error| store(&error))?;
+        // The delete sequence is the only evidence in an SCM that an earlier release left.
+        let is_current = TIMELINE.contains(&*view, held).map_err(|error| store(&error))?
+            && (latest.sequence == 0 || reply.om_delete_sequence <= latest.sequence);
+        exchange.verified = is_current.then_some(held);
+        exchange.is_recorded = is_current && held.later(head) == held;
+        exchange.datanodes_pending = reply.datanodes_pending;
+        if reply.scm_behind.is_empty() {
+            self.fence.scm.raise(marks.into());
+        }
+        self.fence.conclude(match is_current {
+            false => Verdict::Behind { lost: held, sequence: held.sequence.max(reply.om_delete_sequence) },
+            true if reply.scm_behind.is_empty() => Verdict::Current,
+            true => Verdict::ScmBehind(reply.scm_behind),
+        });
+        Ok(())
+    }
+}
+
+/// Logs checkpoints and compares marks until `shutdown`.
+pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
+    let running = async {
+        let mut next_idle = Duration::ZERO;
+        loop {
+            let mut exchange = om.fence.exchange.lock().await;
+            let (state, now) = (om.log.state(), om.env.clock.boot());
+            let is_current = *om.fence.verdict.lock() == Verdict::Current;
+            let has_changes = state.leader && is_current && (state.applied > exchange.covered || !exchange.is_recorded);
+            // A follower that was found current stays so by following its leader.
+            let is_idle_due = state.led && (state.leader || !is_current) && now >= next_idle;
+            let compared = if has_changes || is_idle_due { Some(om.compare(&mut exchange).await) } else { None };
+            drop(exchange);
+            if let Some(compared) = compared {
+                next_idle = now + IDLE_INTERVAL;
+                report(&om.fence, compared);
+            }
+            tokio::time::sleep(CHECKPOINT_INTERVAL).await;
+        }
+    };
+    shutdown.run_until_cancelled(running).await;
+}
+
+fn report(fence: &Fence, compared: Result<(), Error>) {
+    static FAILURES: RateLimit = RateLimit::every_ms(60_000);
+    static BEHIND: RateLimit = RateLimit::every_ms(60_000);
+    if let Err(error) = compared
+        && error.code != ErrorCode::NotLeader
+        && let Some(held_back) = FAILURES.pass()
+    {
+        tracing::warn!(%error, held_back, "failed to compare high-water marks with the SCM; retrying");
+    }
+    if let Some(cause) = fence.behind()
+        && BEHIND.pass().is_some()
+    {
+        tracing::error!("{cause}");
+    }
+}

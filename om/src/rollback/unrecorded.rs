@@ -1,0 +1,109 @@
+//! Locates containers that the SCM has no record of, because it started on older state, from the datanodes' reports.
+//!
+//! A report does not say whether a replica is a full copy or a shard. Reading a shard as a copy could return wrong
+//! bytes, so a container of an erasure-coded key is used only if its reports leave no doubt.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ozone_common::id::ContainerId;
+use ozone_common::replication::Replication;
+use ozone_common::{Error, ErrorCode};
+use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
+
+use crate::blocks::location_cache::Location;
+use crate::blocks::scm_client::unexpected;
+use crate::log::Log;
+use crate::service::Om;
+
+impl<L: Log> Om<L> {
+    /// Returns the locations of the containers of a key with this replication, some of which have no record.
+    pub(crate) async fn locate_unrecorded(
+        &self,
+        containers: &[ContainerId],
+        replication: Replication,
+    ) -> Result<Vec<Arc<Location>>, Error> {
+        let mut found: BTreeMap<ContainerId, Arc<Location>> = BTreeMap::new();
+        let mut locations = Vec::with_capacity(containers.len());
+        for id in containers {
+            let location = match found.get(id) {
+                Some(location) => location.clone(),
+                None => self.locate_one(*id, replication).await?,
+            };
+            found.insert(*id, location.clone());
+            locations.push(location);
+        }
+        Ok(locations)
+    }
+
+    async fn locate_one(&self, id: ContainerId, replication: Replication) -> Result<Arc<Location>, Error> {
+        match self.locations.get(&[id], false).await {
+            Err(error) if error.code == ErrorCode::ContainerNotFound => {}
+            recorded => return recorded?.pop().ok_or_else(|| unexpected("GetContainers")),
+        }
+        let op = scm_request::Op::GetReplicas(scm::GetReplicas { containers: vec![id.get()] });
+        let scm_response::Op::Containers(mut list) = self.scm.call(op).await? else {
+            return Err(unexpected("GetReplicas"));
+        };
+        let replicas = list.containers.pop().map(|info| info.replicas).unwrap_or_default();
+        infer(replicas, replication).map(Arc::new).ok_or_else(|| {
+            let message = format!(
+                "the SCM has no record of container {id}, and the datanodes' reports are not enough to read it; see \
+                 `ozone admin rollback status`"
+            );
+            Error::new(ErrorCode::ContainerNotFound, message)
+        })
+    }
+}
+
+fn infer(mut replicas: Vec<scm::ReplicaInfo>, replication: Replication) -> Option<Location> {
+    replicas.retain(|replica| replica.blocks > 0);
+    let epoch = replicas.iter().map(|replica| replica.epoch).max()?;
+    let small = replication.small();
+    let location = |replication, members| Location { replication, members, outsiders: Vec::new(), epoch, packed: None };
+    // Only a container of shards has more members than a container of small copies.
+    if replication.scheme().is_some() && replicas.iter().any(|replica| replica.shard as usize > small.replicas()) {
+        let holder = |shard| replicas.iter().find(|replica| replica.shard as usize == shard)?.address.clone();
+        return Some(location(replication, (1..=replication.replicas()).map(holder).collect::<Option<_>>()?));
+    }
+    // Closed shards never have the same digest. An open container of shards has one on each of its members.
+    let has_twin = |one: &scm::ReplicaInfo| {
+        !one.digest.is_empty() && replicas.iter().any(|other| other.shard != one.shard && other.digest == one.digest)
+    };
+    if replication.scheme().is_some() && !replicas.iter().any(has_twin) {
+        return None;
+    }
+    Some(location(small, replicas.into_iter().filter_map(|replica| replica.address).collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use ozone_proto::common::v1::NodeAddress;
+
+    use super::*;
+
+    /// Replicas are (shard, digest); 0 stands for an open replica without a digest.
+    fn check(replication: &str, replicas: &[(u32, u8)]) -> Option<(bool, Vec<u32>)> {
+        let report = |(shard, digest): &(u32, u8)| scm::ReplicaInfo {
+            address: Some(NodeAddress { data_port: *shard, ..NodeAddress::default() }),
+            blocks: 1,
+            shard: *shard,
+            digest: vec![*digest; if *digest == 0 { 0 } else { 32 }].into(),
+            ..Default::default()
+        };
+        let location = infer(replicas.iter().map(report).collect(), replication.parse().unwrap())?;
+        Some((location.replication.scheme().is_some(), location.members.iter().map(|node| node.data_port).collect()))
+    }
+
+    #[test]
+    fn a_shard_is_never_taken_for_a_copy() {
+        assert_eq!(check("THREE", &[(2, 0)]), Some((false, vec![2])));
+        assert_eq!(check("THREE", &[]), None);
+        let coded = "rs-3-2-1024k";
+        assert_eq!(check(coded, &[(5, 5), (1, 1), (3, 3), (2, 2), (4, 4)]), Some((true, vec![1, 2, 3, 4, 5])));
+        assert_eq!(check(coded, &[(1, 7), (2, 7)]), Some((false, vec![1, 2])));
+        assert_eq!(check(coded, &[(1, 1), (2, 2), (3, 3)]), None, "three shards, or three copies that differ");
+        assert_eq!(check(coded, &[(1, 1), (1, 1)]), None, "two replicas of one shard");
+        assert_eq!(check(coded, &[(1, 0), (2, 0), (3, 0)]), None, "open replicas");
+    }
+}

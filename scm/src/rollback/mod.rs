@@ -1,0 +1,216 @@
+//! Detects that the SCM or a datanode started on older state, and fences the SCM if it did (docs/rollback.md).
+//!
+//! The OM and the datanodes are *witnesses*: they present the latest state of the SCM that they have seen. While the
+//! SCM's rows lack something that a witness has seen, the SCM is *behind*. It then issues no ids, accepts no deletes
+//! and sends no commands to datanodes, but it still answers reads.
+//!
+//! A follower that lags, or a deposed leader, also lacks what witnesses have seen. That resolves itself when it catches
+//! up, so the condition is reported only after a read barrier ([`require_current`]).
+
+pub(crate) mod calls;
+pub(crate) mod monitor;
+#[cfg(test)]
+mod rollback_test;
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use ozone_common::id::DatanodeId;
+use ozone_common::{Error, ErrorCode, Result, RetryClass};
+use ozone_consensus::timeline::Mark;
+use ozone_kvstore::Read;
+use ozone_proto::scm::v1::{Marks, NodeMarks, NodeReport};
+use parking_lot::Mutex;
+
+use crate::core::marks::HighWater;
+use crate::scm::{Scm, storage};
+use crate::tables::marks::{self, TIMELINE};
+use crate::tables::node;
+use crate::tables::sequence::Sequence;
+
+/// A role that holds a mark of the SCM.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Witness {
+    Om,
+    Datanode(DatanodeId),
+}
+
+impl fmt::Display for Witness {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Om => f.write_str("the OM"),
+            Self::Datanode(id) => write!(f, "datanode {id}"),
+        }
+    }
+}
+
+/// The state of the SCM that a witness has seen.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Evidence {
+    seen: HighWater,
+    /// The highest term that a datanode obeyed. It refuses the commands of lower terms.
+    term: u64,
+}
+
+impl Evidence {
+    pub(crate) fn of(marks: Option<Marks>) -> Self {
+        let Marks { scm, container, delete_transaction, .. } = marks.unwrap_or_default();
+        Self { seen: HighWater { mark: scm.into(), container, delete_transaction }, term: 0 }
+    }
+
+    /// Describes the first thing that the SCM's rows lack, if any.
+    fn missing_from(&self, view: &dyn Read, term: u64) -> ozone_kvstore::Result<Option<String>> {
+        let (HighWater { mark, container, .. }, head) = (self.seen, TIMELINE.head(view)?);
+        let last_container = Sequence::Container.last(view)?;
+        Ok(if !TIMELINE.contains(view, mark)? {
+            Some(format!("has seen {mark}, which the SCM does not have"))
+        } else if container > last_container {
+            Some(format!("has seen container {container}, but the SCM has issued ids only up to {last_container}"))
+        } else if self.term > term && mark.recovery >= head.recovery {
+            Some(format!("has obeyed an SCM of term {}, but the SCM is in term {term}", self.term))
+        } else {
+            None
+        })
+    }
+}
+
+/// What this process has learned from witnesses.
+#[derive(Default)]
+pub(crate) struct Witnesses(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// Witnesses that have seen more than the rows have. An entry stays after its witness disconnects.
+    ahead: BTreeMap<Witness, Evidence>,
+    /// The latest marks of each datanode that supports them, with the run of its process.
+    nodes: BTreeMap<DatanodeId, (NodeMarks, [u8; 16])>,
+    /// The latest mark of the OM that a datanode has presented.
+    om: Mark,
+    /// A lower bound of the container sequence, which saves reading it for each report.
+    container_floor: u64,
+    /// The cause, while the SCM is known to be behind rather than lagging.
+    confirmed: Option<String>,
+    /// Containers that cannot be read without datanodes that started on older files.
+    affected: monitor::Affected,
+}
+
+impl Witnesses {
+    /// Returns the cause and the next step if the SCM was behind at the last check after a read barrier.
+    pub(crate) fn confirmed_behind(&self) -> Option<String> {
+        self.0.lock().confirmed.clone()
+    }
+
+    /// Returns the number of containers that cannot be read without datanodes that started on older files.
+    pub(crate) fn affected_containers(&self) -> u64 {
+        self.0.lock().affected.count
+    }
+}
+
+/// Compares the SCM's rows with what `witness` has seen, and suspends the SCM's background work if they lack any of it.
+pub(crate) fn observe(scm: &Scm, witness: Witness, evidence: Evidence) {
+    // If the rows cannot be read, the SCM stays suspended until `review` can read them and reports the error.
+    if matches!(evidence.missing_from(&*scm.log.store(), scm.log.status().term), Ok(None)) {
+        return;
+    }
+    let mut state = scm.witnesses.0.lock();
+    let known = state.ahead.entry(witness).or_default();
+    *known = Evidence { seen: evidence.seen.merge(known.seen), term: known.term.max(evidence.term) };
+    scm.leadership.suspend(true);
+}
+
+/// Takes the evidence out of a datanode's report. Must be called before the report's replicas are used.
+pub(crate) fn observe_report(scm: &Scm, node: DatanodeId, report: &NodeReport) {
+    let container = report.containers.iter().map(|replica| replica.container).max().unwrap_or(0);
+    let mut evidence = Evidence::default();
+    if let Some(marks) = report.marks {
+        evidence = Evidence { term: marks.scm_term, ..Evidence::of(marks.marks) };
+        let incarnation = scm.seen.lock().nodes.get(node).map(|seen| seen.incarnation);
+        let mut state = scm.witnesses.0.lock();
+        state.om = state.om.later(marks.marks.and_then(|marks| marks.om).into());
+        state.nodes.extend(incarnation.map(|incarnation| (node, (marks, incarnation))));
+    } else if container <= scm.witnesses.0.lock().container_floor {
+        return;
+    }
+    // A replica is evidence too, also from a datanode that has no marks.
+    evidence.seen.container = evidence.seen.container.max(container);
+    observe(scm, Witness::Datanode(node), evidence);
+    match Sequence::Container.last(&*scm.log.store()) {
+        Ok(last) => scm.witnesses.0.lock().container_floor = last,
+        Err(error) => tracing::warn!(%error, "failed to read the container sequence"),
+    }
+}
+
+/// Drops the evidence that the rows now contain, and resumes background work if none is left. Otherwise returns the
+/// cause and the next step.
+pub(crate) fn review(scm: &Scm) -> Result<Option<String>> {
+    let mut state = scm.witnesses.0.lock();
+    let (store, term) = (scm.log.store(), scm.log.status().term);
+    while let Some((witness, evidence)) = state.ahead.first_key_value() {
+        if let Some(missing) = evidence.missing_from(&*store, term).map_err(storage)? {
+            return Ok(Some(format!(
+                "the SCM's state is older than the cluster's, so it issues no block ids and deletes nothing: \
+                 {witness} {missing}. Stop all SCMs and start them on their newest data directories; if those are \
+                 lost, see `ozone admin rollback accept --help`"
+            )));
+        }
+        state.ahead.pop_first();
+    }
+    state.confirmed = None;
+    scm.leadership.suspend(false);
+    Ok(None)
+}
+
+/// Returns the cause and the next step if the SCM is behind, as opposed to lagging.
+///
+/// # Errors
+/// Those of the read barrier and of the storage.
+pub(crate) async fn behind(scm: &Scm) -> Result<Option<String>> {
+    if review(scm)?.is_none() {
+        return Ok(None);
+    }
+    // Only evidence from before the barrier proves anything: later evidence may be of commands after it.
+    let before = scm.witnesses.0.lock().ahead.clone();
+    scm.log.read_barrier().await?;
+    let (store, term) = (scm.log.store(), scm.log.status().term);
+    for evidence in before.values() {
+        if evidence.missing_from(&*store, term).map_err(storage)?.is_some() {
+            let cause = review(scm)?;
+            scm.witnesses.0.lock().confirmed.clone_from(&cause);
+            return Ok(cause);
+        }
+    }
+    review(scm).map(|_| None)
+}
+
+/// Refuses a change while the SCM is behind.
+///
+/// # Errors
+/// `SafeMode` with the cause and the next step. A retry is pointless until an admin acts.
+pub(crate) async fn require_current(scm: &Scm) -> Result<()> {
+    match behind(scm).await? {
+        Some(cause) => Err(Error::new(ErrorCode::SafeMode, cause).with_retry(RetryClass::Never)),
+        None => Ok(()),
+    }
+}
+
+/// Returns the SCM's own marks, and the latest mark of the OM that it or a datanode has seen.
+pub(crate) fn current_marks(scm: &Scm) -> Result<Marks> {
+    let store = scm.log.store();
+    let store = store.snapshot();
+    let witnessed = scm.witnesses.0.lock().om;
+    let read = || {
+        Ok(Marks {
+            scm: TIMELINE.head(&*store)?.into(),
+            om: marks::om(&*store)?.later(witnessed).into(),
+            container: Sequence::Container.last(&*store)?,
+            delete_transaction: Sequence::DeleteTransaction.last(&*store)?,
+        })
+    };
+    read().map_err(storage)
+}
+
+/// Returns whether the cluster has datanodes and none has registered with this process yet.
+fn datanodes_pending(scm: &Scm) -> Result<bool> {
+    let any_reported = scm.seen.lock().nodes.iter().any(|(_, node)| node.reported);
+    Ok(!any_reported && !node::all(&*scm.log.store()).map_err(storage)?.is_empty())
+}

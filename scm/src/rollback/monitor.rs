@@ -1,0 +1,196 @@
+//! The loop that reports a rollback, sends the managers' marks to datanodes and stores the datanodes' progress.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use metrics::gauge;
+use ozone_common::id::{ContainerId, DatanodeId};
+use ozone_common::telemetry::RateLimit;
+use ozone_common::{Error, ErrorCode, Result};
+use ozone_kvstore::Read;
+use ozone_proto::scm::v1::{Marks, NodeMarks, node_command};
+use tokio_util::sync::CancellationToken;
+
+use super::{behind, current_marks};
+use crate::core::Command;
+use crate::core::marks::{MarkChange, NodeProgress};
+use crate::scm::{Scm, storage};
+use crate::tables::container::{self, ContainerState};
+use crate::tables::marks::{self, NodeMark};
+
+const INTERVAL: Duration = Duration::from_millis(200);
+/// Each new set of marks costs every datanode a synced write. After a quiet period the first few are sent at once, and
+/// under steady load one per `SEND_EVERY`.
+const SEND_BURST: u32 = 8;
+const SEND_EVERY: Duration = Duration::from_secs(2);
+/// LIMIT: affected containers that are named in a report.
+const NAMED_MAX: usize = 100;
+
+/// Containers that cannot be read without datanodes that started on older files. They may have lost recent blocks and
+/// deletes, and no other replica can tell.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub(super) struct Affected {
+    /// The rolled-back datanodes for which this was computed, each with the last container that it can concern.
+    nodes: BTreeMap<DatanodeId, u64>,
+    pub count: u64,
+    pub some: Vec<ContainerId>,
+}
+
+/// Runs until shutdown.
+pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
+    let mut monitor =
+        Monitor { scm, term: 0, sent: BTreeMap::new(), recorded: BTreeMap::new(), budget: Duration::ZERO };
+    let running = async {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            if let Err(error) = monitor.tick().await
+                && !matches!(error.code, ErrorCode::NotLeader | ErrorCode::Unavailable)
+            {
+                static LIMIT: RateLimit = RateLimit::every_ms(10_000);
+                if let Some(held_back) = LIMIT.pass() {
+                    tracing::warn!(%error, held_back, "failed to update the high-water marks; retrying");
+                }
+            }
+        }
+    };
+    shutdown.run_until_cancelled(running).await;
+}
+
+struct Monitor {
+    scm: Arc<Scm>,
+    /// The term that `sent` and `recorded` belong to.
+    term: u64,
+    /// The marks last sent to each datanode, and on which stream.
+    sent: BTreeMap<DatanodeId, (u64, Marks)>,
+    /// The progress last logged for each datanode.
+    recorded: BTreeMap<DatanodeId, NodeProgress>,
+    /// The boot time up to which the rate limit of sends is used up.
+    budget: Duration,
+}
+
+impl Monitor {
+    async fn tick(&mut self) -> Result<()> {
+        let cause = behind(&self.scm).await?;
+        gauge!("ozone_scm_state_behind").set(f64::from(u8::from(cause.is_some())));
+        if let Some(cause) = cause {
+            static LIMIT: RateLimit = RateLimit::every_ms(60_000);
+            if LIMIT.pass().is_some() {
+                tracing::error!("{cause}");
+            }
+            return Ok(());
+        }
+        let Some(leading) = self.scm.leadership.now() else { return Ok(()) };
+        let is_new_term = leading.term != self.term;
+        if is_new_term {
+            (self.sent, self.recorded) = Default::default();
+        }
+        self.send_marks(leading.term)?;
+        if self.record_progress().await? || is_new_term {
+            update_affected(&self.scm).await?;
+        }
+        self.term = leading.term;
+        Ok(())
+    }
+
+    fn send_marks(&mut self, term: u64) -> Result<()> {
+        let now = self.scm.env.clock.boot();
+        if self.budget > now + SEND_EVERY * SEND_BURST {
+            return Ok(());
+        }
+        let (marks, mut is_any_sent) = (current_marks(&self.scm)?, false);
+        for (node, stream) in self.scm.queues.nodes() {
+            let state = self.scm.witnesses.0.lock();
+            // A datanode that has seen more than this SCM must keep its marks.
+            let is_due = state.ahead.is_empty()
+                && state.nodes.contains_key(&node)
+                && self.sent.get(&node) != Some(&(stream, marks));
+            drop(state);
+            if is_due && self.scm.queues.send(node, term, node_command::Command::Marks(marks)) {
+                self.sent.insert(node, (stream, marks));
+                is_any_sent = true;
+            }
+        }
+        if is_any_sent {
+            self.budget = self.budget.max(now) + SEND_EVERY;
+        }
+        Ok(())
+    }
+
+    /// Logs the progress that datanodes have reported since the last tick. Returns whether one of them restarted.
+    async fn record_progress(&mut self) -> Result<bool> {
+        let progress = |(node, (marks, incarnation)): (&DatanodeId, &(NodeMarks, [u8; 16]))| NodeProgress {
+            node: *node,
+            incarnation: Bytes::copy_from_slice(incarnation),
+            saves_at_start: marks.saves_at_start,
+            saves: marks.saves,
+        };
+        let mut changed: Vec<NodeProgress> = self.scm.witnesses.0.lock().nodes.iter().map(progress).collect();
+        // A follower may still remember a process that the previous leader has since seen replaced.
+        changed.retain(|progress| {
+            self.recorded.get(&progress.node) != Some(progress) && self.scm.queues.stream(progress.node).is_some()
+        });
+        if changed.is_empty() {
+            return Ok(false);
+        }
+        self.scm.log.propose(None, Command::Marks(MarkChange::RecordNodes(changed.clone()))).await?;
+        let mut is_any_new = false;
+        for progress in changed {
+            let incarnation = progress.incarnation.clone();
+            let before = self.recorded.insert(progress.node, progress);
+            is_any_new |= before.is_none_or(|before| before.incarnation != incarnation);
+        }
+        Ok(is_any_new)
+    }
+}
+
+/// Recomputes the affected containers if the list of rolled-back datanodes has changed, and returns that list.
+pub(super) async fn update_affected(scm: &Scm) -> Result<Vec<(DatanodeId, NodeMark)>> {
+    let store = scm.log.store();
+    let rolled_back = marks::rolled_back(&*store).map_err(storage)?;
+    let nodes: BTreeMap<DatanodeId, u64> = rolled_back.iter().map(|(id, mark)| (*id, mark.last_container)).collect();
+    let known = scm.witnesses.0.lock().affected.nodes.clone();
+    if nodes == known {
+        return Ok(rolled_back);
+    }
+    for (node, _) in nodes.iter().filter(|(node, last)| known.get(node) != Some(last)) {
+        tracing::warn!(datanode = %node, "datanode started on older files; its replicas are repaired from the others");
+    }
+    let affected = tokio::task::spawn_blocking(move || find_affected(&*store, nodes))
+        .await
+        .map_err(|error| Error::internal(format!("the scan of containers was interrupted: {error}")))?
+        .map_err(storage)?;
+    if affected.count > 0 {
+        tracing::error!(
+            containers = affected.count,
+            "too many datanodes of these containers started on older files, so recent blocks and deletes may be lost. \
+             Start the datanodes on their newest files; if those are lost, see `ozone admin rollback status`"
+        );
+    }
+    gauge!("ozone_scm_datanodes_rolled_back").set(rolled_back.len() as f64);
+    gauge!("ozone_scm_containers_rolled_back").set(affected.count as f64);
+    scm.witnesses.0.lock().affected = affected;
+    Ok(rolled_back)
+}
+
+fn find_affected(view: &dyn Read, nodes: BTreeMap<DatanodeId, u64>) -> ozone_kvstore::Result<Affected> {
+    let mut affected = Affected { nodes, ..Affected::default() };
+    let Some(last) = affected.nodes.values().copied().max() else { return Ok(affected) };
+    for container in container::scan(view, 0)? {
+        let container = container?;
+        if container.id.get() > last {
+            break;
+        }
+        let is_current = |node: &&DatanodeId| affected.nodes.get(node).is_none_or(|last| container.id.get() > *last);
+        let current = container.members.iter().filter(is_current).count();
+        let needed = container.replication.readable_from().min(container.members.len());
+        if container.reported && container.state <= ContainerState::Closed && current < needed {
+            affected.count += 1;
+            if affected.some.len() < NAMED_MAX {
+                affected.some.push(container.id);
+            }
+        }
+    }
+    Ok(affected)
+}

@@ -1,0 +1,225 @@
+//! An SCM on older state, and datanodes on older files, over real connections.
+
+use std::sync::Arc;
+
+use ozone_common::env::Env;
+use ozone_common::env::mem_disk::MemDisk;
+use ozone_common::peer::PeerRole;
+use ozone_common::{ErrorCode, Result, RetryClass};
+use ozone_kvstore::mem::MemStore;
+use ozone_kvstore::{Batch, Store};
+use ozone_proto::consensus::v1::LogMark;
+use ozone_proto::scm::v1::{self as wire, NodeReport, node_command, scm_request, scm_response};
+use ozone_rpc::session::Identity;
+use tokio::sync::mpsc;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tonic::Streaming;
+
+use crate::log::Wakeups;
+use crate::log_test::LocalLog;
+use crate::scm::Scm;
+use crate::server;
+use crate::tables::{TABLES, marks};
+use crate::test_support::{Caller, DEADLINE, config, empty_report, open_with, registration, secret, until};
+
+struct Fixture {
+    scm: Arc<Scm>,
+    address: std::net::SocketAddr,
+    om: Caller,
+    _stop: DropGuard,
+}
+
+struct Datanode {
+    reports: mpsc::Sender<NodeReport>,
+    commands: Streaming<wire::NodeCommand>,
+}
+
+fn empty_store() -> MemStore {
+    MemStore::new(Arc::new(MemDisk::new()), &TABLES)
+}
+
+impl Fixture {
+    async fn start(store: MemStore) -> Self {
+        let (wakeups, shutdown) = (Arc::new(Wakeups::default()), CancellationToken::new());
+        let (log, config) = (Arc::new(LocalLog::over(store, wakeups.clone())), config());
+        let listeners = server::Listeners::bind(&config).await.unwrap();
+        let served =
+            server::serve(config, secret(), Env::system(), listeners, None, log, wakeups, None, shutdown.clone());
+        let (handle, scm) = served.await.unwrap();
+        let address = handle.rpc_address();
+        let om = Caller::connect(vec![address.to_string()], Identity::Role(PeerRole::Om, secret()));
+        Self { scm, address, om, _stop: shutdown.drop_guard() }
+    }
+
+    fn backup(&self) -> MemStore {
+        let (store, copy, mut batch) = (self.scm.log.store(), empty_store(), Batch::new());
+        for (table, _) in TABLES {
+            for row in store.scan_prefix(table, b"", std::ops::Bound::Unbounded).unwrap() {
+                let (key, value) = row.unwrap();
+                batch.put(table, key, value);
+            }
+        }
+        copy.write(&batch).unwrap();
+        copy
+    }
+
+    async fn join(&self, number: u8, incarnation: u8, first: NodeReport) -> Datanode {
+        let first = NodeReport { register: Some(registration(number, incarnation, &secret())), full: true, ..first };
+        let (reports, mut commands) = open_with(self.address, first).await.unwrap();
+        let greeting = commands.message().await.unwrap().unwrap().command;
+        assert!(matches!(greeting, Some(node_command::Command::Registered(_))), "{greeting:?}");
+        let id = ozone_common::id::DatanodeId::from_bytes([number; 16]);
+        until("the report is taken in", || async {
+            self.scm.seen.lock().nodes.get(id).is_some_and(|node| node.reported)
+        })
+        .await;
+        Datanode { reports, commands }
+    }
+
+    async fn join_three(&self, incarnation: u8, marks: wire::NodeMarks) -> Vec<Datanode> {
+        let mut nodes = Vec::new();
+        for number in 1..=3 {
+            nodes.push(self.join(number, incarnation, NodeReport { marks: Some(marks), ..empty_report() }).await);
+        }
+        until("safe mode ends", || async { !self.scm.seen.lock().safe_mode.is_on() }).await;
+        nodes
+    }
+
+    async fn allocate(&self, marks: Option<wire::Marks>) -> Result<wire::AllocatedBlocks> {
+        let replication = "RATIS/THREE".into();
+        let request =
+            wire::AllocateBlocks { replication, count: 4, max_block_length: 1024, marks, ..Default::default() };
+        match self.om.call(scm_request::Op::AllocateBlocks(request)).await? {
+            scm_response::Op::AllocatedBlocks(allocated) => Ok(allocated),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    async fn status(&self) -> wire::RollbackReport {
+        super::calls::status(&self.scm).await.unwrap()
+    }
+
+    async fn assert_fenced(&self, cause: &str) {
+        for error in [self.allocate(None).await.unwrap_err(), self.om.delete(1, 1, 1, 1).await.unwrap_err()] {
+            assert_eq!((error.code, error.retry), (ErrorCode::SafeMode, RetryClass::Never), "{error}");
+            assert!(error.message.contains(cause) && error.message.contains("newest data directories"), "{error}");
+        }
+        assert_eq!(self.scm.leadership.now(), None, "background work is suspended");
+    }
+}
+
+fn holding(container: u64) -> NodeReport {
+    let state = wire::ReplicaState::Open as i32;
+    let replica =
+        wire::ContainerReplicaReport { container, state, epoch: 1, blocks: 1, place: 1, ..Default::default() };
+    NodeReport { containers: vec![replica], ..empty_report() }
+}
+
+#[tokio::test]
+async fn each_kind_of_evidence_fences_an_older_scm() {
+    let newer = Fixture::start(empty_store()).await;
+    let _nodes = newer.join_three(1, wire::NodeMarks::default()).await;
+    newer.allocate(None).await.unwrap();
+    let [for_om, for_mark, for_replica, for_term] = std::array::from_fn(|_| newer.backup());
+    let marks = newer.allocate(None).await.unwrap().marks;
+    newer.allocate(marks).await.expect("the SCM that issued the mark is not behind");
+
+    let older = Fixture::start(for_om).await;
+    older.allocate(marks).await.unwrap_err();
+    older.assert_fenced("the OM has seen command").await;
+
+    let presenting = |marks| NodeReport { marks: Some(marks), ..empty_report() };
+    for (backup, report, cause) in [
+        (for_mark, presenting(wire::NodeMarks { marks, ..Default::default() }), "has seen command"),
+        (empty_store(), presenting(wire::NodeMarks { marks, ..Default::default() }), "has seen command"),
+        (for_replica, holding(500), "has seen container 500"),
+        (for_term, presenting(wire::NodeMarks { scm_term: 7, ..Default::default() }), "an SCM of term 7"),
+    ] {
+        let older = Fixture::start(backup).await;
+        drop(older.join(1, 2, report).await);
+        older.assert_fenced(cause).await;
+        assert!(older.status().await.scm_behind.contains(cause));
+    }
+}
+
+#[tokio::test]
+async fn an_accepted_rollback_reuses_no_id_and_blocks_no_delete() {
+    let newer = Fixture::start(empty_store()).await;
+    let _nodes = newer.join_three(1, wire::NodeMarks::default()).await;
+    let recorded = newer.allocate(None).await.unwrap().ranges[0].container;
+    let backup = newer.backup();
+    let marks = newer.allocate(None).await.unwrap().marks;
+    let unrecorded = 500;
+
+    let older = Fixture::start(backup).await;
+    let accept = wire::AcceptRollback { scm: true, datanodes: false };
+    assert_eq!(super::calls::accept(&older.scm, &accept).await.unwrap_err().code, ErrorCode::InvalidArgument);
+    let nodes = older.join_three(1, wire::NodeMarks { marks, ..Default::default() }).await;
+    nodes[0].reports.send(holding(unrecorded)).await.unwrap();
+    until("the replica is reported", || async { older.status().await.unrecorded_containers == 1 }).await;
+    let report = super::calls::accept(&older.scm, &accept).await.unwrap();
+    assert_eq!((report.scm_behind.as_str(), report.unrecorded_containers), ("", 1));
+
+    let allocated = older.allocate(marks).await.unwrap();
+    assert!(allocated.ranges.iter().all(|range| range.container > unrecorded), "{allocated:?}");
+    older.om.delete(1, recorded, 1000, 5).await.expect("the lost history may have issued these ids");
+    older.om.delete(2, unrecorded, 1, 1).await.expect("a container without a record does not block the queue");
+    newer.allocate(allocated.marks).await.expect_err("the state that was given up is behind now");
+}
+
+#[tokio::test]
+async fn the_mark_of_the_om_is_replaced_only_by_an_om_that_verified_it() {
+    let it = Fixture::start(empty_store()).await;
+    let mark = |sequence| Some(LogMark { sequence, ..Default::default() });
+    let compare = async |om, om_verified| {
+        let request = wire::CompareMarks { marks: Some(wire::Marks { om, ..Default::default() }), om_verified };
+        super::calls::compare(&it.scm, &request).await.unwrap().marks.unwrap().om
+    };
+    assert_eq!(compare(mark(5), None).await, mark(0));
+    assert_eq!(compare(mark(5), mark(0)).await, mark(5));
+    assert_eq!(compare(mark(9), mark(4)).await, mark(5));
+    assert_eq!(compare(mark(9), mark(5)).await, mark(9));
+
+    let mut node = it.join(1, 1, NodeReport { marks: Some(wire::NodeMarks::default()), ..empty_report() }).await;
+    let sent = tokio::time::timeout(DEADLINE, node.commands.message()).await.unwrap().unwrap().unwrap().command;
+    let Some(node_command::Command::Marks(sent)) = sent else { panic!("{sent:?}") };
+    assert_eq!(sent.om, mark(9));
+
+    let marks = wire::NodeMarks { marks: Some(wire::Marks { om: mark(20), ..sent }), ..Default::default() };
+    let _ahead = it.join(2, 1, NodeReport { marks: Some(marks), ..empty_report() }).await;
+    assert_eq!(compare(mark(12), mark(9)).await, mark(20), "a datanode has seen more of the OM than the SCM stored");
+}
+
+#[tokio::test]
+async fn datanodes_on_older_files_are_listed_with_the_containers_that_depend_on_them() {
+    let it = Fixture::start(empty_store()).await;
+    let saved = |saves| wire::NodeMarks { saves, saves_at_start: saves, ..Default::default() };
+    let nodes = it.join_three(1, saved(10)).await;
+    let container = it.allocate(None).await.unwrap().ranges[0].container;
+    nodes[0].reports.send(holding(container)).await.unwrap();
+    let stored = |number| marks::node(&*it.scm.log.store(), ozone_common::id::DatanodeId::from_bytes([number; 16]));
+    until("progress is stored", || async { (1..=3).all(|number| stored(number).unwrap().saves == 10) }).await;
+    let is_reported =
+        || crate::core::invariants::containers(&*it.scm.log.store()).unwrap().values().any(|c| c.reported);
+    until("the container is reported", || async { is_reported() }).await;
+    drop(nodes);
+    until("the streams end", || async { it.scm.queues.nodes().is_empty() }).await;
+
+    let restart = async |number, incarnation, saves| {
+        let node = it.join(number, incarnation, NodeReport { marks: Some(saved(saves)), ..holding(container) }).await;
+        until("the restart is stored", || async { stored(number).unwrap().incarnation[0] == incarnation }).await;
+        (node, it.status().await)
+    };
+    let (node, plain) = restart(1, 2, 10).await;
+    assert_eq!(plain, wire::RollbackReport::default());
+    drop(node);
+    until("the stream ends", || async { it.scm.queues.nodes().is_empty() }).await;
+    let (_first, _) = restart(1, 3, 9).await;
+    let (_second, two) = restart(2, 3, 0).await;
+    assert_eq!((two.datanodes.len(), two.affected_containers), (2, 0));
+    let (_third, all) = restart(3, 3, 9).await;
+    assert_eq!((all.datanodes.len(), all.some_affected), (3, vec![container]));
+
+    let accept = wire::AcceptRollback { scm: false, datanodes: true };
+    assert_eq!(super::calls::accept(&it.scm, &accept).await.unwrap(), wire::RollbackReport::default());
+}
