@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -332,6 +332,19 @@ impl Cluster {
     /// Where the program does not run.
     pub fn revive(&mut self, role: &str, mut command: Command) {
         self.revived.insert(role.to_owned(), command.spawn().expect("the program runs"));
+    }
+
+    /// Kills a role that was started with [`Cluster::revive`], unless it has ended by itself.
+    pub fn kill_revived(&mut self, role: &str) {
+        if let Some(pid) = self.revived.get(role).map(Child::id).filter(|_| self.exit_of(role).is_none()) {
+            kill(pid);
+        }
+        self.reap(role);
+    }
+
+    /// Returns how a role that was started with [`Cluster::revive`] has ended; `None` while it runs.
+    pub fn exit_of(&mut self, role: &str) -> Option<ExitStatus> {
+        self.revived.get_mut(role)?.try_wait().expect("the process is a child")
     }
 
     fn reap(&mut self, role: &str) {

@@ -27,5 +27,6 @@ mod object_store;
 mod packed;
 mod racks;
 mod release_fixture;
+mod rollback;
 mod shell;
 mod tokens;

@@ -1,0 +1,271 @@
+//! Starts members of a role on older, truncated or empty data directories, and checks that nothing is lost by it.
+//!
+//! A cluster must heal itself when one member is damaged. When all members of a role are damaged it must refuse to go on
+//! or report the loss, and have every key once the undamaged directories are put back.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::clients::run;
+use crate::cluster::{Cluster, Options};
+use crate::datanode_faults::files;
+use crate::managers::Group;
+use crate::wait::within_or_why;
+
+/// How long the cluster may take to reach an expected state.
+const DEADLINE: Duration = Duration::from_secs(120);
+/// Files up to this length are written atomically and are not truncated.
+const ATOMIC_FILE_MAX: u64 = 1024;
+/// The kinds of key in each set: bucket suffix, and the flags of the load generator.
+const KINDS: [(&str, &str); 2] = [("small", "-s 20KiB -n 20"), ("large", "-s 1500KiB -n 2")];
+
+/// A role with durable state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Role {
+    /// The OM or the SCM.
+    Manager(Group),
+    /// The datanodes.
+    Datanode,
+}
+
+/// What happens to a data directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Damage {
+    /// It is replaced by a copy from before the latest writes and deletes.
+    Older,
+    /// Each file that is appended to loses the second half of its contents.
+    Truncated,
+    /// It is removed.
+    Wiped,
+}
+
+/// A cluster of three OMs, three SCMs and three datanodes, with a history and an older copy of every directory.
+pub struct Rollback {
+    /// The cluster.
+    pub cluster: Cluster,
+    /// The command of each role that was stopped, and the role's name.
+    stopped: Vec<(String, Vec<String>)>,
+}
+
+impl Rollback {
+    /// Starts the cluster and writes the sets `early` and `deleted`, copies all directories, then deletes `deleted` and
+    /// writes `late`, partly into the containers that were open during the copy and partly into new ones.
+    ///
+    /// # Panics
+    /// If a step fails.
+    pub fn prepare() -> Self {
+        let settings = ["scm.heartbeat=200ms", "scm.stale_after=3s", "scm.dead_after=8s", "om.read_token_life=1s"];
+        let set = settings.map(str::to_owned).to_vec();
+        let cluster = Cluster::start(Options { oms: 3, scms: 3, datanodes: 3, set, ..Options::processes() });
+        let it = Self { cluster, stopped: Vec::new() };
+        it.write("early");
+        it.write("deleted");
+
+        let roles = [Role::Manager(Group::Om), Role::Manager(Group::Scm), Role::Datanode].map(|role| it.members(role));
+        roles.iter().flatten().for_each(|name| it.cluster.pause_role(name));
+        roles.iter().flatten().for_each(|name| copy(&it.directory(name), &it.copy_of(name, "older")));
+        roles.iter().flatten().for_each(|name| it.cluster.resume_role(name));
+
+        it.write("late");
+        it.close_containers();
+        it.write("later");
+        it.delete("deleted");
+        it.wait_for_blocks_of(3);
+        it.wait_for_marks();
+        it
+    }
+
+    /// Returns the names of a role's members.
+    pub fn members(&self, role: Role) -> Vec<String> {
+        match role {
+            Role::Manager(group) => group.members(&self.cluster),
+            Role::Datanode => (1..=3).map(|number| format!("dn{number}")).collect(),
+        }
+    }
+
+    /// Kills members, saves their directories and damages them.
+    ///
+    /// # Panics
+    /// If a directory cannot be copied or changed.
+    pub fn damage(&mut self, names: &[String], damage: Damage) {
+        self.stop(names);
+        for name in names {
+            let directory = self.directory(name);
+            copy(&directory, &self.copy_of(name, "newest"));
+            match damage {
+                Damage::Older => copy(&self.copy_of(name, "older"), &directory),
+                Damage::Truncated => files(&directory).iter().for_each(|file| truncate(file)),
+                Damage::Wiped => drop(run(Command::new("rm").arg("-rf").arg(&directory))),
+            }
+        }
+    }
+
+    /// Kills members and starts them on the directories that [`Rollback::damage`] saved.
+    pub fn restore(&mut self, names: &[String]) {
+        self.stop(names);
+        names.iter().for_each(|name| copy(&self.copy_of(name, "newest"), &self.directory(name)));
+        self.start(names);
+    }
+
+    /// Kills those of the members that run.
+    pub fn stop(&mut self, names: &[String]) {
+        for name in names {
+            if self.stopped.iter().any(|(known, _)| known == name) {
+                self.cluster.kill_revived(name);
+                continue;
+            }
+            let command = self.cluster.kill_role(name);
+            let words = [command.get_program()].into_iter().chain(command.get_args());
+            self.stopped.push((name.clone(), words.map(|word| word.to_string_lossy().into_owned()).collect()));
+        }
+    }
+
+    /// Starts members that were stopped.
+    pub fn start(&mut self, names: &[String]) {
+        for name in names {
+            let command = self.command(name, &[]);
+            self.cluster.revive(name, command);
+        }
+    }
+
+    /// Returns the command of a stopped member. With `flags`, they replace `--bootstrap`.
+    ///
+    /// # Panics
+    /// If the member was never stopped.
+    pub fn command(&self, name: &str, flags: &[&str]) -> Command {
+        let (_, words) = self.stopped.iter().find(|(known, _)| known == name).expect("the member was stopped");
+        let mut command = Command::new(&words[0]);
+        command.args(words[1..].iter().filter(|word| flags.is_empty() || *word != "--bootstrap")).args(flags);
+        let errors = File::create(self.cluster.data().join(format!("log/{name}.stderr"))).expect("a log file");
+        command.stderr(errors);
+        command
+    }
+
+    /// Returns what a member printed to standard error since it was last started.
+    pub fn stderr(&self, name: &str) -> String {
+        std::fs::read_to_string(self.cluster.data().join(format!("log/{name}.stderr"))).unwrap_or_default()
+    }
+
+    /// Runs a line of `ozone`; returns its standard output, or all that it printed if it failed.
+    ///
+    /// # Errors
+    /// If the command fails.
+    pub fn ozone(&self, line: &str) -> Result<String, String> {
+        let mut command = self.cluster.ozone(&line.split(' ').collect::<Vec<_>>());
+        let Output { status, stdout, stderr } = command.env_remove("OZONE_PIDS").output().map_err(|e| e.to_string())?;
+        let (stdout, stderr) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
+        if status.success() { Ok(stdout.into_owned()) } else { Err(format!("`{line}`: {stdout}{stderr}")) }
+    }
+
+    /// Repeats a line of `ozone` until it succeeds.
+    pub fn eventually(&self, line: &str) -> String {
+        within_or_why(DEADLINE, line, || self.ozone(line))
+    }
+
+    /// Repeats a line of `ozone` with `--json` until its output satisfies `holds`, and returns that output.
+    pub fn wait_for(&self, line: &str, holds: impl Fn(&Value) -> bool) -> Value {
+        within_or_why(DEADLINE, line, || {
+            std::thread::sleep(Duration::from_millis(200));
+            let text = self.ozone(&format!("{line} --json"))?;
+            serde_json::from_str(&text).ok().filter(&holds).ok_or(text)
+        })
+    }
+
+    /// Writes a set of small and large keys.
+    pub fn write(&self, set: &str) {
+        for (kind, flags) in KINDS {
+            self.eventually(&format!("freon ockg -b {set}-{kind} {flags} --inline never"));
+        }
+    }
+
+    /// Reads sets and compares every byte.
+    pub fn verify(&self, sets: &[&str]) {
+        for (set, (kind, flags)) in sets.iter().flat_map(|set| KINDS.map(|kind| (set, kind))) {
+            self.eventually(&format!("freon ockv -b {set}-{kind} {flags}"));
+        }
+    }
+
+    /// Deletes a set.
+    pub fn delete(&self, set: &str) {
+        for (kind, _) in KINDS {
+            self.eventually(&format!("sh bucket delete /vol1/{set}-{kind} --recursive --yes"));
+        }
+    }
+
+    /// Closes all containers that are open.
+    pub fn close_containers(&self) {
+        let containers = self.wait_for("admin container list -a", Value::is_array);
+        for container in containers.as_array().into_iter().flatten().filter(|container| container["state"] == "OPEN") {
+            self.eventually(&format!("admin container close {}", container["containerID"]));
+        }
+    }
+
+    /// Waits until the containers hold three replicas of each block of so many sets, and no other block.
+    pub fn wait_for_blocks_of(&self, sets: u64) {
+        let blocks = |replica: &Value| replica["numberOfBlocks"].as_u64().unwrap_or(0);
+        self.wait_for("admin container list -a", |containers| {
+            let replicas = containers.as_array().into_iter().flatten().filter_map(|one| one["replicas"].as_array());
+            replicas.flatten().map(blocks).sum::<u64>() == sets * 22 * 3
+        });
+    }
+
+    /// Waits until every datanode has stored marks at least twice since its older copy. The SCM has then had time to
+    /// store the first of them.
+    fn wait_for_marks(&self) {
+        let saves = |directory: PathBuf| -> u64 {
+            let text = std::fs::read_to_string(directory.join("MARKS")).unwrap_or_default();
+            text.lines().find_map(|line| line.strip_prefix("saves ")?.parse().ok()).unwrap_or(0)
+        };
+        for name in self.members(Role::Datanode) {
+            within_or_why(DEADLINE, "datanodes store marks", || {
+                match saves(self.directory(&name)) >= saves(self.copy_of(&name, "older")) + 2 {
+                    true => Ok(()),
+                    // Any change makes the managers send new marks.
+                    false => {
+                        Err(self.ozone("sh volume setquota /vol1 --namespace-quota 1000").err().unwrap_or_default())
+                    }
+                }
+            });
+        }
+    }
+
+    /// Checks that every key is intact, that new keys overwrite none, and that each block has three replicas and no
+    /// deleted block is left.
+    pub fn check_complete(&self) {
+        self.verify(&["early", "late", "later"]);
+        self.write("new");
+        self.verify(&["early", "late", "later", "new"]);
+        self.delete("late");
+        self.close_containers();
+        self.wait_for_blocks_of(3);
+        self.verify(&["early", "later", "new"]);
+    }
+
+    fn directory(&self, name: &str) -> PathBuf {
+        self.cluster.data().join(name)
+    }
+
+    fn copy_of(&self, name: &str, which: &str) -> PathBuf {
+        self.cluster.scratch().join(format!("{name}.{which}"))
+    }
+}
+
+fn copy(from: &Path, to: &Path) {
+    run(Command::new("rm").arg("-rf").arg(to));
+    run(Command::new("cp").args(["-a", "--sparse=always"]).arg(from).arg(to));
+}
+
+/// Cuts a file in the middle of its contents, which preallocated zeros at its end are no part of.
+fn truncate(file: &Path) {
+    let length = std::fs::metadata(file).expect("the file exists").len();
+    if length <= ATOMIC_FILE_MAX || file.ends_with("reserve") {
+        return;
+    }
+    let bytes = std::fs::read(file).expect("the file can be read");
+    let contents = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    run(Command::new("truncate").arg(format!("--size={}", contents / 2)).arg(file));
+}

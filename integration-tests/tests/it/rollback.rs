@@ -1,0 +1,158 @@
+//! Every role, started on older, truncated or empty directories: one member, and all of them.
+
+use ozone_integration_tests::{Damage, Group, Role, Rollback, eventually};
+use serde_json::Value;
+
+const OM: Role = Role::Manager(Group::Om);
+const SCM: Role = Role::Manager(Group::Scm);
+
+/// Generates a module for each role, with a module for each damage, with the tests `one_member` and `all_members`.
+macro_rules! matrix {
+    ($($module:ident: $role:expr),*) => {$(
+        mod $module {
+            matrix!(@damage $role; older: Older, truncated: Truncated, wiped: Wiped);
+        }
+    )*};
+    (@damage $role:expr; $($module:ident: $damage:ident),*) => {$(
+        mod $module {
+            use super::super::*;
+
+            #[test]
+            fn one_member() {
+                heals($role, Damage::$damage);
+            }
+
+            #[test]
+            fn all_members() {
+                stops_and_loses_nothing($role, Damage::$damage);
+            }
+        }
+    )*};
+}
+
+matrix!(om: OM, scm: SCM, datanode: Role::Datanode);
+
+fn heals(role: Role, damage: Damage) {
+    let mut it = Rollback::prepare();
+    let members = it.members(role);
+    // The last member is started with `--bootstrap`, as every member but the founder is.
+    let (others, victim) = members.split_at(2);
+    it.damage(victim, damage);
+    it.start(victim);
+    it.check_complete();
+
+    // The healed member must be able to stand in for the others.
+    match role {
+        Role::Manager(group) => {
+            it.wait_for(&format!("admin {} roles", group.name()), |roles| {
+                let members = roles["members"].as_array().map_or(&[][..], Vec::as_slice);
+                members.len() == 3 && members.iter().all(|one| one["role"] == "LEADER" || one["role"] == "FOLLOWER")
+            });
+            group.agree(&it.cluster);
+            it.stop(&others[..1]);
+            it.write("last");
+        }
+        Role::Datanode => it.stop(others),
+    }
+    it.verify(&["early", "later", "new"]);
+}
+
+fn stops_and_loses_nothing(role: Role, damage: Damage) {
+    let mut it = Rollback::prepare();
+    let members = it.members(role);
+    it.damage(&members, damage);
+    if let (Role::Manager(_), Damage::Wiped) = (role, damage) {
+        // The mistake: a new group is founded in place of the lost one.
+        let founded = it.command(&members[0], &["--init", "--force"]).status().unwrap();
+        assert!(founded.success(), "{}", it.stderr(&members[0]));
+    }
+    it.start(&members);
+    match (role, damage) {
+        (Role::Manager(_), Damage::Truncated) => {
+            for name in &members {
+                let refusal = eventually("the member refuses to start", || it.cluster.exit_of(name));
+                let message = it.stderr(name);
+                assert!(!refusal.success() && message.contains(&format!("/{name}")), "{refusal}: {message}");
+            }
+        }
+        (Role::Manager(group), _) => assert_fenced(&it, group, damage),
+        (Role::Datanode, Damage::Older) => {
+            let is_reported = |status: &Value| status["affectedContainers"].as_u64() > Some(0);
+            it.wait_for("admin rollback status", is_reported);
+            it.wait_for("admin container report", |report| report["stats"]["ROLLED_BACK"].as_u64() > Some(0));
+        }
+        (Role::Datanode, _) => {
+            let is_lost =
+                |stats: &Value| ["MISSING", "UNHEALTHY"].iter().any(|health| stats[health].as_u64() > Some(0));
+            it.wait_for("admin container report", |report| is_lost(&report["stats"]));
+        }
+    }
+    it.restore(&members);
+    it.check_complete();
+}
+
+/// Asserts that the manager is reported as behind, that it refuses writes with the cause, and that reads continue.
+fn assert_fenced(it: &Rollback, group: Group, damage: Damage) {
+    it.wait_for("admin rollback status", |status| status[format!("{}Behind", group.name())].is_string());
+    let cause = format!("the {}'s state is older than the cluster's", group.name().to_uppercase());
+    let write = match group {
+        Group::Om => "sh volume create /another",
+        Group::Scm => "sh key put /vol1/early-small/refused /bin/sh",
+    };
+    let refusal = it.ozone(write).unwrap_err();
+    assert!(refusal.contains(&cause) && refusal.contains("newest data directories"), "{refusal}");
+    match (group, damage) {
+        (Group::Om, Damage::Wiped) => {}
+        (Group::Om, _) => it.verify(&["early"]),
+        (Group::Scm, _) => it.verify(&["early", "late", "later"]),
+    }
+}
+
+#[test]
+fn datanodes_detect_that_both_managers_are_older() {
+    let mut it = Rollback::prepare();
+    let members = [it.members(OM), it.members(SCM)].concat();
+    it.damage(&members, Damage::Older);
+    it.start(&members);
+    it.wait_for("admin rollback status", |status| status["omBehind"].is_string() && status["scmBehind"].is_string());
+    assert_fenced(&it, Group::Om, Damage::Older);
+    it.restore(&members);
+    it.check_complete();
+}
+
+#[test]
+fn an_admin_can_accept_an_older_om() {
+    let mut it = Rollback::prepare();
+    let members = it.members(OM);
+    it.damage(&members, Damage::Older);
+    it.start(&members);
+    assert_fenced(&it, Group::Om, Damage::Older);
+    assert!(it.ozone("admin rollback accept om").unwrap_err().contains("--yes"));
+    it.ozone("admin rollback accept om --yes").unwrap();
+    it.write("new");
+    // The queue positions of these deletes were used in the lost history too.
+    it.delete("early");
+    it.wait_for_blocks_of(3);
+    it.verify(&["new"]);
+}
+
+#[test]
+fn an_admin_can_accept_a_new_scm_and_keys_stay_readable() {
+    let mut it = Rollback::prepare();
+    let (scms, oms) = (it.members(SCM), it.members(OM));
+    it.damage(&scms, Damage::Wiped);
+    assert!(it.command(&scms[0], &["--init", "--force"]).status().unwrap().success());
+    // The OMs forget where the containers are.
+    it.stop(&oms);
+    it.start(&[scms, oms].concat());
+    assert_fenced(&it, Group::Scm, Damage::Wiped);
+    it.wait_for("admin datanode list", |nodes| nodes.as_array().is_some_and(|nodes| nodes.len() == 3));
+    it.ozone("admin rollback accept scm --yes").unwrap();
+    it.write("new");
+    it.verify(&["early", "late", "later", "new"]);
+    // Datanodes obey the new SCM although its term is lower, and containers without a record block no delete.
+    it.delete("early");
+    it.delete("new");
+    it.wait_for_blocks_of(0);
+    it.verify(&["late", "later"]);
+}
