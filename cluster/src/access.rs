@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use ozone_client::proto::consensus::v1::group_command::Command;
 use ozone_client::proto::consensus::v1::{Empty, GroupCommand};
-use ozone_client::proto::{om::v1::GetSecret, scm::v1::ListNodes};
+use ozone_client::proto::om::v1::{GetSecret, Status};
+use ozone_client::proto::scm::v1::{ListNodes, RollbackStatus};
 use ozone_client::{CallContext, Client, Config, Identity};
 use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
@@ -57,6 +58,13 @@ pub(crate) async fn ready(
                     tracing::warn!(%role, "it was taken out of its group: the cluster goes on without it");
                     break;
                 }
+                if matches!(health, Health::Waiting(_))
+                    && let Some(cause) = rollback_cause(&client).await
+                {
+                    // The cluster has to run, both to serve reads and for an admin to accept the rollback.
+                    tracing::warn!(%role, "{cause}");
+                    break;
+                }
                 look = Instant::now() + MEMBER_PATIENCE;
             }
             if started.elapsed() > READY_TIMEOUT {
@@ -101,6 +109,14 @@ fn has_joined(role: Role, home: &Home, cluster: ClusterId, env: &Env) -> bool {
     // If the folder cannot be read, the role itself fails with the reason.
     let identity = ozone_consensus::identity::load(env, &home.file(&role.to_string()), label, cluster);
     identity.is_ok_and(|identity| identity.is_some_and(|identity| !identity.joining))
+}
+
+/// Returns the cause if a manager reports that it started on older state. A manager that does not answer reports none.
+async fn rollback_cause(client: &Client) -> Option<String> {
+    let context = CallContext::new("ozone-dev", None, MEMBER_PATIENCE);
+    let scm = client.scm().ok()?.rollback_status(&context, RollbackStatus {}).await.ok()?.scm_behind;
+    let cause = if scm.is_empty() { client.om_status(&context, Status {}).await.ok()?.behind } else { scm };
+    Some(cause).filter(|cause| !cause.is_empty())
 }
 
 /// Whether a manager's group goes on without it, as `admin om|scm decommission` makes it. Not known is no.

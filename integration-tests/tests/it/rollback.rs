@@ -1,6 +1,8 @@
 //! Every role, started on older, truncated or empty directories: one member, and all of them.
 
-use ozone_integration_tests::{Damage, Group, Role, Rollback, eventually};
+use std::process::Command;
+
+use ozone_integration_tests::{Cluster, Damage, Group, Role, Rollback, eventually, run};
 use serde_json::Value;
 
 const OM: Role = Role::Manager(Group::Om);
@@ -155,4 +157,25 @@ fn an_admin_can_accept_a_new_scm_and_keys_stay_readable() {
     it.delete("new");
     it.wait_for_blocks_of(0);
     it.verify(&["late", "later"]);
+}
+
+#[test]
+fn ozone_dev_starts_on_an_older_om_and_serves_reads() {
+    let mut cluster = Cluster::single();
+    let shell = |cluster: &Cluster, line: &str| cluster.ozone(&line.split(' ').collect::<Vec<_>>());
+    let (om, older) = (cluster.data().join("om"), cluster.scratch().join("om"));
+    run(&mut shell(&cluster, "freon ockg -n 5 --inline never"));
+    run(&mut cluster.dev("stop"));
+    run(Command::new("cp").arg("-a").arg(&om).arg(&older));
+    cluster.start_again();
+    run(&mut shell(&cluster, "freon ockg -n 5 -p later --inline never"));
+    run(&mut cluster.dev("stop"));
+    std::fs::remove_dir_all(&om).unwrap();
+    std::fs::rename(&older, &om).unwrap();
+
+    cluster.start_again();
+    run(&mut shell(&cluster, "freon ockv -n 5"));
+    assert!(run(&mut shell(&cluster, "admin rollback status")).contains("BEHIND: the OM's state is older"));
+    run(&mut shell(&cluster, "admin rollback accept om --yes"));
+    run(&mut shell(&cluster, "freon ockg -n 5 -p later"));
 }
