@@ -7,7 +7,7 @@ use ozone_kvstore::{Batch, Read};
 /// What the leader settled for a command before executing it. Part of the command's inputs; never read from a clock inside.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stamp {
-    /// UTC milliseconds; never smaller than that of any command before it in the log, whoever led.
+    /// The group's date in UTC milliseconds. It goes back only when a wrong time is corrected.
     pub now_ms: u64,
     /// The leader's term.
     pub term: u64,
@@ -54,6 +54,12 @@ pub trait Executor: Send + 'static {
     type Command: Send + 'static;
     /// See [`Effects::hints`].
     type Hint: Send + 'static;
+
+    /// Whether the role deletes data or releases locks by time, so that admins must be told of an unconfirmed time.
+    const EXPIRES_DATA: bool = false;
+
+    /// Gives the time by which the next command may expire data; see [`crate::group::GroupTime::expiry_ms`].
+    fn set_expiry_time(&mut self, _expiry_ms: u64) {}
 
     /// Whether the command may use the disk space that is kept back for the time when the disk is full: since it frees some, or what does rests on it.
     fn frees(_command: &Self::Command) -> bool {

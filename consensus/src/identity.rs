@@ -16,6 +16,9 @@ use ozone_common::{Error, Result};
 
 use crate::core::MemberId;
 
+/// The file with which `--init` permits a member with an empty folder to found the group.
+const INIT: &str = "INIT";
+
 /// Who a member is.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Identity {
@@ -41,14 +44,19 @@ pub fn load(env: &Env, folder: &Path, role: &str, cluster: ClusterId) -> Result<
     if !env.disk.exists(&path) {
         // What a crash left of the file itself is nobody's.
         let torn = path.with_extension("tmp").file_name().map(|name| name.to_string_lossy().into_owned());
-        let others = |names: Vec<String>| names.into_iter().any(|name| Some(name) != torn);
+        let others = |names: Vec<String>| names.into_iter().any(|name| !name.starts_with(INIT) && Some(name) != torn);
         if env.disk.exists(folder) && others(env.disk.list(folder).map_err(|e| refuse(&e))?) {
             return Err(refuse(&format!("is not empty and not an {role}'s")));
         }
         return Ok(None);
     }
     let bytes = env.disk.read(&path).map_err(|e| refuse(&e))?;
-    let (found, identity) = parse(role, &bytes).ok_or_else(|| refuse(&format!("its file `{role}` does not read")))?;
+    let (found, identity) = parse(role, &bytes).ok_or_else(|| {
+        refuse(&format!(
+            "its file `{role}` does not read; restore the file, or if the group has other members, move the folder \
+             away and start with --bootstrap"
+        ))
+    })?;
     if found != cluster {
         return Err(refuse(&format!("belongs to cluster {found}, not to {cluster}")));
     }
@@ -67,6 +75,17 @@ pub fn found(env: &Env, folder: &Path, role: &str, cluster: ClusterId) -> Result
     let identity = Identity { member, founder: MemberId::of(member), joining: false };
     save(env, folder, role, cluster, &identity)?;
     Ok(identity)
+}
+
+/// Permits the member of an empty folder to found the group if no other member has one.
+pub(crate) fn permit_founding(env: &Env, folder: &Path, role: &str) -> Result<()> {
+    let written = env.disk.create_dir_all(folder).and_then(|()| env.disk.write_atomic(&folder.join(INIT), b""));
+    written.map_err(|error| refuse(role, folder)(&error))
+}
+
+/// Returns whether [`permit_founding`] was called. This has no meaning once the folder has an identity.
+pub(crate) fn may_found(env: &Env, folder: &Path) -> bool {
+    env.disk.exists(&folder.join(INIT))
 }
 
 /// Writes the identity of a folder, made where it is absent.

@@ -18,6 +18,10 @@ pub trait Transport: Send + Sync + 'static {
     /// Copies the latest snapshot of `from` into `folder`, durably, and says how it went; does not wait for it. What is in the folder came from that member
     /// by an earlier attempt.
     fn fetch(&self, from: MemberId, folder: &Path, done: Fetched);
+    /// Returns whether the other members' reports are delivered, so that a member can wait for them at its start.
+    fn delivers_reports(&self) -> bool {
+        false
+    }
 }
 
 /// Takes what came of fetching a snapshot. To be called on a thread that may block.

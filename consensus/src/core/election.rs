@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::Raft;
-use super::id::{EntryId, MemberId, Term};
+use super::id::{EntryId, Index, MemberId, Term};
 use super::message::Body;
 use super::state::{Candidate, Follower, Stage, State};
 
@@ -45,6 +45,9 @@ impl Raft {
         }
         self.put_off_election();
         self.lose_forwarded_reads();
+        if !self.may_support(self.log.last()) {
+            return self.follow(self.hard.term, None);
+        }
         let votes = BTreeMap::from([(self.config.id, true)]);
         self.state = State::Candidate(Candidate { stage: Stage::PreVote, votes });
         let last = self.log.last();
@@ -55,6 +58,7 @@ impl Raft {
 
     /// Begins a new term and asks for votes in it.
     pub(super) fn campaign(&mut self, transfer: bool) {
+        self.skip_unknown_terms();
         let term = self.hard.term.next();
         self.follow(term, None);
         self.hard.vote = Some(self.config.id);
@@ -76,6 +80,7 @@ impl Raft {
             self.hard_unsaved = true;
             // What waits to be said is about a term that is over.
             self.held.clear();
+            self.guard.verified = Index::ZERO;
         }
         self.lose_forwarded_reads();
         let leader = leader.map(|leader| (leader, self.now));
@@ -93,8 +98,12 @@ impl Raft {
     }
 
     pub(super) fn on_pre_vote(&mut self, from: MemberId, term: Term, last: EntryId) {
+        let is_eligible = !self.hears_leader() && last >= self.log.last() && self.may_support(last);
+        if is_eligible {
+            self.skip_unknown_terms();
+        }
         let free = term > self.hard.term || (term == self.hard.term && self.hard.vote.is_none_or(|vote| vote == from));
-        if free && !self.hears_leader() && last >= self.log.last() {
+        if free && is_eligible && term > self.guard.spent {
             self.send_in(term, from, Body::PreVoteReply { granted: true });
         } else {
             self.send(from, Body::PreVoteReply { granted: false });
@@ -113,8 +122,8 @@ impl Raft {
     }
 
     pub(super) fn on_vote(&mut self, from: MemberId, last: EntryId) {
-        let free = self.hard.vote.is_none_or(|vote| vote == from);
-        if !free || last < self.log.last() {
+        let free = self.hard.vote.map_or(self.hard.term > self.guard.spent, |vote| vote == from);
+        if !free || last < self.log.last() || !self.may_support(last) {
             return self.send(from, Body::VoteReply { granted: false });
         }
         if self.hard.vote.is_none() {

@@ -4,6 +4,7 @@ use super::Raft;
 use super::entry::{Entry, Payload};
 use super::id::{EntryId, Index, MemberId};
 use super::message::Body;
+use super::rollback::PROBE_AGAIN;
 use super::state::{Follower, State};
 
 impl Raft {
@@ -32,13 +33,20 @@ impl Raft {
             // The leader rests on this, whatever term this member learns of meanwhile.
             self.votes_from = self.now + self.config.election_timeout;
         }
-        self.learn_commit(commit);
+        if commit > self.commit.max(self.guard.verified) {
+            // The leader relies on acknowledgements of an earlier run, whose entries this member may have lost.
+            self.send(from, Body::AppendRefused { at: PROBE_AGAIN, hint: self.log.last() });
+        } else if commit > Index::ZERO {
+            self.learn_commit(commit);
+            self.end_start();
+        }
         self.send(from, Body::HeartbeatReply { round });
     }
 
     pub(super) fn on_append(&mut self, from: MemberId, prev: EntryId, entries: Vec<Entry>, commit: Index) {
         self.hear_leader(from);
-        if !self.is_sound(prev, &entries) {
+        let ids = std::iter::once(prev).chain(entries.iter().map(|entry| entry.id));
+        if !self.is_sound(prev, &entries) || self.finds_conflict(from, ids) {
             return;
         }
         if prev.index < self.commit {
@@ -64,6 +72,7 @@ impl Raft {
             }
             self.log.append(entry);
         }
+        self.guard.verified = self.guard.verified.max(matched);
         self.learn_commit(commit.min(matched));
         self.send_durable(from, Body::Appended { matched });
     }

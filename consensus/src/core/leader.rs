@@ -34,6 +34,7 @@ impl Raft {
             uncommitted: Uncommitted::default(),
         };
         self.state = State::Leader(lead);
+        self.end_start();
         self.append_own(Payload::Noop);
     }
 

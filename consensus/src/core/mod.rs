@@ -39,6 +39,7 @@ mod progress;
 mod read_index;
 mod replication;
 mod restore;
+mod rollback;
 mod snapshot;
 mod state;
 
@@ -54,6 +55,7 @@ pub use membership::{Change, MEMBERS_MAX, Malformed, Membership};
 pub use message::{Body, Envelope, Message};
 pub use output::{Fetch, Output, ReadDone, ReadId, Role};
 pub use restore::{HardState, RestoreError, Restored, SnapshotMark};
+pub use rollback::{Conflict, REPORT_WAIT, Report};
 
 use log::Log;
 use membership::History;
@@ -95,6 +97,7 @@ pub struct Raft {
     forwarded: Forwarded,
     reads_done: Vec<ReadDone>,
     fetch: Option<Fetch>,
+    guard: rollback::Guard,
 }
 
 /// How a member stands.
@@ -162,6 +165,7 @@ impl Raft {
             forwarded: Forwarded::default(),
             reads_done: Vec::new(),
             fetch: None,
+            guard: rollback::Guard::default(),
             config,
         };
         raft.forwarded.life = raft.draw();
@@ -429,6 +433,8 @@ impl Raft {
 
 #[cfg(test)]
 mod group_test;
+#[cfg(test)]
+mod rollback_test;
 #[cfg(test)]
 mod single_test;
 #[cfg(test)]

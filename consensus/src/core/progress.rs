@@ -71,6 +71,12 @@ impl Progress {
         self.flow = Flow::Probe { asked: false };
     }
 
+    /// Forgets what the follower acknowledged, because it may have lost entries. It may agree up to `agreed`.
+    pub(super) fn start_over(&mut self, agreed: Index) {
+        (self.matched, self.commit_told) = (Index::ZERO, Index::ZERO);
+        self.probe_from(agreed.next());
+    }
+
     /// Whether a message may be sent that begins with `next`.
     pub(super) fn may_send(&self, inflight_max: usize) -> bool {
         match &self.flow {

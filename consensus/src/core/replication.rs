@@ -5,6 +5,7 @@ use super::id::{EntryId, Index, MemberId};
 use super::log::ReadLog;
 use super::message::Body;
 use super::progress::Flow;
+use super::rollback::PROBE_AGAIN;
 use super::state::State;
 
 impl Raft {
@@ -66,7 +67,10 @@ impl Raft {
         let agreed = self.log.last_not_after(hint).index;
         let State::Leader(lead) = &mut self.state else { return };
         if let Some(progress) = lead.progress.get_mut(&from) {
-            progress.refused(at, agreed);
+            match at {
+                PROBE_AGAIN => progress.start_over(agreed),
+                at => progress.refused(at, agreed),
+            }
         }
     }
 

@@ -47,13 +47,19 @@ impl Raft {
 
     /// The last entry that no follower will need: each has it, or fetches a snapshot with it. At most the last of the latest snapshot.
     pub fn needless(&self) -> Index {
+        self.needless_for(|_| true)
+    }
+
+    /// Returns the last entry that none of the followers selected by `counts` will need.
+    pub fn needless_for(&self, counts: impl Fn(MemberId) -> bool) -> Index {
         let latest = self.mark.last.index;
         let State::Leader(lead) = &self.state else { return latest };
         let has = |progress: &Progress| match progress.flow {
             Flow::Snapshot { offered } => offered,
             Flow::Probe { .. } | Flow::Stream { .. } => progress.matched,
         };
-        lead.progress.values().map(has).fold(latest, Index::min).max(self.log.cut().index)
+        let followers = lead.progress.iter().filter(|(member, _)| counts(**member));
+        followers.map(|(_, progress)| has(progress)).fold(latest, Index::min).max(self.log.cut().index)
     }
 
     /// The driver is about to remove the entries up to `last`; from here on the core asks for later ones only. At most what the latest snapshot holds.
@@ -68,6 +74,9 @@ impl Raft {
 
     pub(super) fn on_snapshot_offer(&mut self, from: MemberId, mark: SnapshotMark) {
         self.hear_leader(from);
+        if self.finds_conflict(from, std::iter::once(mark.last)) {
+            return;
+        }
         if self.has_no_use_for(&mark) {
             return self.send_durable(from, Body::Appended { matched: self.commit });
         }

@@ -10,8 +10,9 @@ use tokio::sync::oneshot;
 
 use super::position::Position;
 use super::snapshots::Taken;
+use super::{GroupStatus, TimeChange};
 use crate::call::{Call, GroupMembers};
-use crate::core::{Change, MemberId, Message};
+use crate::core::{Change, MemberId, Message, Report};
 
 /// LIMIT: messages of other members; more are lost, which they can be.
 const MESSAGES_MAX: usize = 1024;
@@ -34,6 +35,13 @@ pub(super) enum Admin {
     /// To be answered once the latest layout is in force here.
     Finalize(oneshot::Sender<Result<(), Error>>),
     Describe(oneshot::Sender<GroupMembers>),
+    Status(oneshot::Sender<GroupStatus>),
+    /// Carries the admin's clock. To be answered once the new time is applied here.
+    Time(TimeChange, u64, oneshot::Sender<Result<(), Error>>),
+    /// Another member's report with the offset of its clock from the boot clock, or why there is none.
+    Report(MemberId, Result<(Report, Option<i64>), String>),
+    /// The offset of another role's time from the boot clock.
+    Witness(i64),
     /// A snapshot is needed now: another member asked for one, and there is none.
     Snapshot,
     /// The role found damage in the store.

@@ -34,6 +34,16 @@ pub(super) struct Metrics {
     pub term: Gauge,
     /// 1 while it leads.
     pub leader: Gauge,
+    /// 1 while the member knows a leader.
+    pub has_leader: Gauge,
+    /// Members that do not answer this one.
+    pub unreachable: Gauge,
+    /// Members that answer but lack committed entries, including this one.
+    pub lagging: Gauge,
+    /// 1 while the clocks and the log's time agree.
+    pub time_confirmed: Gauge,
+    /// How far this member's clock is ahead of the group's date.
+    pub clock_offset: Gauge,
 }
 
 impl Metrics {
@@ -54,6 +64,11 @@ impl Metrics {
             applied: gauge!("ozone_consensus_applied_index", "group" => group),
             term: gauge!("ozone_consensus_term", "group" => group),
             leader: gauge!("ozone_consensus_leader", "group" => group),
+            has_leader: gauge!("ozone_consensus_has_leader", "group" => group),
+            unreachable: gauge!("ozone_consensus_unreachable_members", "group" => group),
+            lagging: gauge!("ozone_consensus_lagging_members", "group" => group),
+            time_confirmed: gauge!("ozone_consensus_time_confirmed", "group" => group),
+            clock_offset: gauge!("ozone_consensus_clock_offset_seconds", "group" => group),
         }
     }
 }

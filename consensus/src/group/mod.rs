@@ -6,15 +6,20 @@
 mod batch_entry;
 pub mod bulk;
 pub(crate) mod damage;
+mod health;
 mod inbox;
+pub(crate) mod marks;
 mod member;
 mod metrics;
 mod open;
 mod position;
+pub(crate) mod recover;
 mod sessions;
 mod snapshots;
 mod standing;
+mod status;
 pub mod stepped;
+mod time;
 
 #[cfg(test)]
 mod crash_test;
@@ -22,6 +27,8 @@ mod crash_test;
 mod group_test;
 #[cfg(test)]
 mod test_support;
+#[cfg(test)]
+mod time_test;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -37,7 +44,7 @@ use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::call::{Call, GroupMembers, GroupState};
-use crate::core::{Change, EntryId, MemberId, Message, RestoreError, StartError};
+use crate::core::{Change, Conflict, EntryId, MemberId, Message, Report, RestoreError, StartError};
 use crate::executor::Executor;
 use crate::log_store::{LogConfig, LogError};
 use crate::transport::Transport;
@@ -49,7 +56,12 @@ use snapshots::Folders;
 pub(crate) use snapshots::is_unchanging;
 use standing::Standing;
 
+use time::Reading;
+
+pub use health::Health;
 pub use position::{FIRST_LAYOUT, GROUP_TABLES};
+pub use status::{GroupStatus, MemberHealth, Problems};
+pub use time::{GroupTime, TimeChange, TimeState};
 
 /// Why a member stopped or does not start. Nothing acknowledged is lost by it.
 #[derive(Debug, thiserror::Error)]
@@ -136,6 +148,29 @@ pub enum StopReason {
         /// Of the leader that made the entry.
         leaders: u64,
     },
+    /// The leader lacks entries that this member knows to be committed.
+    #[error(
+        "this member has committed the entries up to {}, but the log of leader {:016x} has a different entry {}: \
+         members were started on older copies of their folders. This member's files were not changed. To keep its \
+         state, stop all members and run this one with --recover; to keep the leader's, move this member's folder \
+         away and start it with --bootstrap",
+        .0.commit, .0.leader.0, .0.entry
+    )]
+    Conflict(Conflict),
+    /// The only voter's log ends before an entry that was committed.
+    #[error(
+        "the log in `{}` ends at entry {last}, but entry {committed} was committed: the log is truncated or was \
+         replaced by an older copy. Restore the current files, or run this member with --recover to accept the loss",
+        folder.display()
+    )]
+    LogBehind {
+        /// The group's folder.
+        folder: PathBuf,
+        /// The last entry of the log.
+        last: EntryId,
+        /// The entry that is known to be committed.
+        committed: EntryId,
+    },
     /// A thread could not be started.
     #[error("start a thread: {0}")]
     Thread(io::Error),
@@ -176,7 +211,7 @@ impl From<StopReason> for Error {
         let code = match &reason {
             StopReason::Log(LogError::Full { .. }) => ErrorCode::DiskFull,
             reason if reason.is_damage() => ErrorCode::Corrupt,
-            StopReason::Diverged { .. } => ErrorCode::Corrupt,
+            StopReason::Diverged { .. } | StopReason::Conflict(_) | StopReason::LogBehind { .. } => ErrorCode::Corrupt,
             StopReason::Log(LogError::Foreign { .. }) | StopReason::InUse { .. } => ErrorCode::InvalidArgument,
             _ => ErrorCode::Unavailable,
         };
@@ -197,7 +232,7 @@ pub struct Limits {
     pub batch_commands: usize,
     /// Bytes of log after which a snapshot is taken and the log cut behind it.
     pub snapshot_log_bytes: u64,
-    /// Bytes of log that may stay for members that lack some of it.
+    /// Bytes of log that may stay for unreachable members. A member that is catching up gets 32 times as much.
     pub kept_log_bytes: u64,
     /// Callers' sessions whose answers are kept.
     pub sessions_max: usize,
@@ -382,6 +417,60 @@ impl<E: Executor> Group<E> {
     /// Where the member has ended.
     pub async fn members(&self) -> Result<GroupMembers, Error> {
         self.ask(Admin::Describe).await
+    }
+
+    /// Returns the group's short name, such as `om`.
+    pub(crate) const fn name(&self) -> &'static str {
+        self.name
+    }
+
+    /// Returns the members' health and the time as this member sees them.
+    ///
+    /// # Errors
+    /// The member has ended.
+    pub async fn status(&self) -> Result<GroupStatus, Error> {
+        self.ask(Admin::Status).await
+    }
+
+    /// Returns what was wrong with the group at the last check, which is at most a second old.
+    pub fn problems(&self) -> Problems {
+        self.standing.problems()
+    }
+
+    /// Returns the group's time. Background work uses it instead of the machine's clock.
+    pub fn time(&self) -> GroupTime {
+        self.standing.time(Reading::of(&*self.clock))
+    }
+
+    /// Confirms or repairs the group's time. `admin_ms` is the admin's clock, which must agree with the new time.
+    ///
+    /// # Errors
+    /// `NotLeader`; `InvalidArgument` if the clocks differ or the time would move in the other direction.
+    pub async fn change_time(&self, change: TimeChange, admin_ms: u64) -> Result<(), Error> {
+        self.ask(|answer| Admin::Time(change, admin_ms, answer)).await?
+    }
+
+    /// Supplies the current time of another role. If it agrees, a sole voter's dates follow a jump of its clock.
+    pub fn witness_time(&self, time_ms: u64) {
+        self.notify(Admin::Witness(Reading::of(&*self.clock).offset_of(time_ms)));
+    }
+
+    /// Hands in another member's report and the current reading of its clock.
+    pub(crate) fn peer_reported(&self, member: MemberId, report: Report, clock_ms: Option<u64>) {
+        let clock = clock_ms.map(|clock_ms| Reading::of(&*self.clock).offset_of(clock_ms));
+        self.notify(Admin::Report(member, Ok((report, clock))));
+    }
+
+    /// Notes that another member gave no report.
+    pub(crate) fn peer_failed(&self, member: MemberId, failure: &str) {
+        self.notify(Admin::Report(member, Err(failure.to_owned())));
+    }
+
+    /// Passes on an observation that its source repeats regularly.
+    fn notify(&self, observation: Admin) {
+        if let Err(error) = self.inbox.admin(observation) {
+            tracing::debug!(group = self.name, %error, "dropped an observation of another member");
+        }
     }
 
     async fn ask<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Admin) -> Result<T, Error> {

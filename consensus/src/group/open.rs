@@ -9,6 +9,7 @@ use ozone_kvstore::Store;
 use parking_lot::RwLock;
 
 use super::inbox::{Arrived, Inbox};
+use super::marks::Marks;
 use super::member::{Keeper, Member, Parts};
 use super::metrics::Metrics;
 use super::position::{GROUP_TABLES, Position};
@@ -87,7 +88,10 @@ pub(super) fn open<E: Executor>(
         }
     }
     let replay = log.last().index.0.saturating_sub(position.index().0);
-    let raft = Raft::new(Config::of(config.member, env.rng.next_u64()), restored, env.clock.boot())?;
+    let mut raft = Raft::new(Config::of(config.member, env.rng.next_u64()), restored, env.clock.boot())?;
+    if transport.delivers_reports() {
+        guard_against_rollback(&config, env, &mut raft)?;
+    }
     let mut member = Member::new(Parts {
         founder: config.founder,
         layout: config.layout,
@@ -118,6 +122,22 @@ pub(super) fn open<E: Executor>(
     let ms = env.clock.boot().saturating_sub(started).as_millis() as u64;
     tracing::info!(group = config.name, entries = replay, ms, "replayed the log");
     Ok(member)
+}
+
+/// Gives the protocol the commit marks of the last run. A sole voter has nobody to get lost entries from.
+fn guard_against_rollback(config: &GroupConfig, env: &Env, raft: &mut Raft) -> Result<(), StopReason> {
+    let folder = config.folder.clone();
+    let failed = |source| StopReason::Disk { attempted: "read the commit marks in", path: folder.clone(), source };
+    let marks = Marks::read(&*env.disk, &folder).map_err(failed)?;
+    let (last, committed) = (raft.last(), marks.highest());
+    if last < committed {
+        if raft.members().is_sole_voter(config.member) {
+            return Err(StopReason::LogBehind { folder, last, committed });
+        }
+        tracing::warn!(group = config.name, %last, %committed, "the log lacks committed entries; waiting for a leader");
+    }
+    raft.await_reports(marks.applied, marks.others);
+    Ok(())
 }
 
 /// Opens the log, or makes it where the member is new.

@@ -7,7 +7,7 @@ use prost::Message;
 use crate::core::{EntryId, Index, MemberId, Membership, SnapshotMark};
 
 /// Holds the position.
-const TABLE: Table = Table("raft");
+pub(super) const TABLE: Table = Table("raft");
 const KEY: &[u8] = b"applied";
 /// The layout with which groups begin.
 pub const FIRST_LAYOUT: u32 = 1;

@@ -28,7 +28,7 @@ pub(super) const TABLE: Table = Table("retry");
 const EXPIRED_KEY: &[u8] = b"";
 
 /// LIMIT: sessions with answers.
-pub(super) const SESSIONS_MAX: usize = 32 << 10;
+pub(super) const SESSIONS_MAX: usize = 128 << 10;
 /// A session is not expired for another's sake before it was silent for so long.
 const SILENCE_MIN_MS: u64 = 60_000;
 /// How much later than this member's clock a client may be born.
@@ -103,14 +103,21 @@ pub(super) struct Sessions {
     by_silence: BTreeSet<(u64, ClientId)>,
     /// The latest birth of an expired session.
     expired_births_ms: u64,
+    /// `expired_births_ms` was lowered, and its row is yet to be written.
+    births_unsaved: bool,
     sessions_max: usize,
 }
 
 impl Sessions {
     /// Reads them from the applied rows.
     pub fn load(store: &dyn Read, sessions_max: usize) -> ozone_kvstore::Result<Self> {
-        let mut all =
-            Self { sessions: BTreeMap::new(), by_silence: BTreeSet::new(), expired_births_ms: 0, sessions_max };
+        let mut all = Self {
+            sessions: BTreeMap::new(),
+            by_silence: BTreeSet::new(),
+            expired_births_ms: 0,
+            births_unsaved: false,
+            sessions_max,
+        };
         for row in store.scan(TABLE, Bound::Unbounded, Bound::Unbounded, Direction::Forward)? {
             let (key, value) = row?;
             if key.is_empty() {
@@ -131,6 +138,18 @@ impl Sessions {
             all.by_silence.insert((session.last_ms, *client));
         }
         Ok(all)
+    }
+
+    /// Moves times that a wrong clock left in the future back to `now_ms`; they would keep all new sessions out.
+    pub fn rewind(&mut self, now_ms: u64) {
+        if self.expired_births_ms > now_ms {
+            (self.expired_births_ms, self.births_unsaved) = (now_ms, true);
+        }
+        let future = (now_ms + BIRTH_AHEAD_MAX_MS + 1, ClientId::from_bytes([0; 16]));
+        for (_, client) in self.by_silence.split_off(&future) {
+            self.sessions.entry(client).and_modify(|session| session.last_ms = now_ms);
+            self.by_silence.insert((now_ms, client));
+        }
     }
 
     /// Sessions with answers.
@@ -188,9 +207,14 @@ impl Sessions {
     /// Keeps the answer of a call that was admitted as new, in the batch of its rows.
     pub fn record(&mut self, call: &Call, now_ms: u64, reply: &Result<Bytes, Error>, batch: &mut Batch) {
         if !self.sessions.contains_key(&call.client) {
-            self.expire_for_one_more(batch);
-            self.by_silence.insert((now_ms, call.client));
-            self.sessions.insert(call.client, Session { last_ms: now_ms, ..Session::default() });
+            self.expire_for_one_more(now_ms, batch);
+            // A client whose clock is ahead is not evicted before its birth has passed.
+            let last_ms = now_ms.max(call.client.born_ms().unwrap_or(0));
+            self.by_silence.insert((last_ms, call.client));
+            self.sessions.insert(call.client, Session { last_ms, ..Session::default() });
+        }
+        if std::mem::take(&mut self.births_unsaved) {
+            batch.put(TABLE, EXPIRED_KEY, self.expired_births_ms.to_be_bytes().to_vec());
         }
         let Some(session) = self.sessions.get_mut(&call.client) else { return };
         session.forget_below(call.lowest_unanswered);
@@ -224,7 +248,7 @@ impl Sessions {
     }
 
     /// ORDER: in the batch that lets a new session in, so that both are known or neither is.
-    fn expire_for_one_more(&mut self, batch: &mut Batch) {
+    fn expire_for_one_more(&mut self, now_ms: u64, batch: &mut Batch) {
         while self.sessions.len() >= self.sessions_max
             && let Some((_, client)) = self.by_silence.pop_first()
         {
@@ -232,8 +256,10 @@ impl Sessions {
             for slot in 0..slots {
                 batch.delete(TABLE, key(client, slot));
             }
-            self.expired_births_ms = self.expired_births_ms.max(client.born_ms().unwrap_or(0));
-            batch.put(TABLE, EXPIRED_KEY, self.expired_births_ms.to_be_bytes().to_vec());
+            // A birth far in the future is refused anyway, and as the mark it would refuse all new sessions.
+            let born_ms = client.born_ms().filter(|born_ms| *born_ms <= now_ms + BIRTH_AHEAD_MAX_MS);
+            self.expired_births_ms = self.expired_births_ms.max(born_ms.unwrap_or(0));
+            self.births_unsaved = true;
         }
     }
 }

@@ -1,10 +1,13 @@
 //! How a member stands, for everybody to look at without asking its thread.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::Problems;
+use super::time::{GroupTime, Reading};
 use crate::call::GroupState;
 use crate::core::{Index, Raft};
 
@@ -20,6 +23,11 @@ pub(super) struct Standing {
     leads_alone: AtomicBool,
     /// Boot time in microseconds until which reads need not ask the member; 0 = they do.
     lease_us: AtomicU64,
+    /// The offsets of the group's date and expiry time from the boot clock.
+    date: AtomicI64,
+    expiry: AtomicI64,
+    latest_ms: AtomicU64,
+    problems: Mutex<Problems>,
     /// Told once the term, the leading or the number of voters is another.
     pub changed: watch::Sender<()>,
 }
@@ -47,6 +55,26 @@ impl Standing {
     /// Whether this member leads and nobody else can at `now`: then what was answered is applied here, and nobody else can have answered.
     pub fn has_lease(&self, now: Duration) -> bool {
         (now.as_micros() as u64) < self.lease_us.load(Ordering::SeqCst)
+    }
+
+    pub fn set_time(&self, time: GroupTime, now: Reading) {
+        self.date.store(now.offset_of(time.now_ms), Ordering::Release);
+        self.expiry.store(now.offset_of(time.expiry_ms), Ordering::Release);
+        self.latest_ms.store(time.latest_ms, Ordering::Release);
+    }
+
+    pub fn time(&self, now: Reading) -> GroupTime {
+        let now_ms = now.prefer_wall(self.date.load(Ordering::Acquire));
+        let expiry_ms = now.prefer_wall(self.expiry.load(Ordering::Acquire)).min(now_ms);
+        GroupTime { now_ms, expiry_ms, latest_ms: self.latest_ms.load(Ordering::Acquire) }
+    }
+
+    pub fn set_problems(&self, problems: Problems) {
+        *self.problems.lock() = problems;
+    }
+
+    pub fn problems(&self) -> Problems {
+        self.problems.lock().clone()
     }
 
     /// Nothing is led any more.

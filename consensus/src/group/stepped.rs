@@ -12,9 +12,9 @@ use tokio::sync::oneshot;
 
 use super::inbox::{Admin, Proposal};
 use super::member::{Keeper, Member};
-use super::{GroupConfig, OpenStore, StopReason, open};
+use super::{GroupConfig, GroupStatus, OpenStore, StopReason, open};
 use crate::call::{Call, GroupMembers, GroupState};
-use crate::core::{Change, MemberId, Message};
+use crate::core::{Change, MemberId, Message, Report};
 use crate::executor::Executor;
 use crate::transport::Transport;
 
@@ -111,6 +111,19 @@ impl<E: Executor> Stepped<E> {
     /// The group as it sees it.
     pub fn members(&self) -> GroupMembers {
         self.0.describe()
+    }
+
+    /// Returns the members' health and the time as it sees them.
+    pub fn status(&self) -> GroupStatus {
+        self.0.status()
+    }
+
+    /// Hands in another member's report and the offset of its wall clock from this member's boot clock.
+    ///
+    /// # Errors
+    /// Too much waits.
+    pub fn peer_reported(&self, member: MemberId, report: Report, clock_offset_ms: i64) -> Result<(), Error> {
+        self.0.inbox().admin(Admin::Report(member, Ok((report, Some(clock_offset_ms)))))
     }
 
     /// Bytes of its log on disk.

@@ -2,12 +2,13 @@
 
 use ozone_common::{Error, Result};
 use ozone_proto::consensus::v1::group_command::Command;
-use ozone_proto::consensus::v1::{Group as Description, GroupCommand, Member};
+use ozone_proto::consensus::v1::{Group as Description, GroupCommand, Member, Time};
 
-use crate::call::{GroupMember, GroupMembers};
+use super::codec;
+use crate::call::GroupMember;
 use crate::core::{Change, MemberId};
 use crate::executor::Executor;
-use crate::group::Group;
+use crate::group::{Group, GroupStatus, MemberHealth, TimeChange};
 
 /// Carries out a command and describes the group as it is then.
 ///
@@ -19,29 +20,49 @@ pub async fn administer<E: Executor>(group: &Group<E>, command: GroupCommand) ->
         Some(Command::Transfer(to)) => group.transfer_leadership(MemberId(to)).await?,
         Some(Command::Remove(member)) => group.change_members(Change::Remove(MemberId(member))).await?,
         Some(Command::Finalize(_)) => group.finalize().await?,
+        Some(Command::ConfirmTime(admin_ms)) => group.change_time(TimeChange::Confirm, admin_ms).await?,
+        Some(Command::RepairTime(admin_ms)) => group.change_time(TimeChange::Repair, admin_ms).await?,
         None => return Err(Error::invalid("the command is none that this build knows")),
     }
-    Ok(describe(group.members().await?))
+    describe(group).await
 }
 
-/// A group in its wire form.
-pub(super) fn describe(group: GroupMembers) -> Description {
-    let member = |member: GroupMember| Member {
+/// Returns the group as this member sees it, in its wire form.
+pub(super) async fn describe<E: Executor>(group: &Group<E>) -> Result<Description> {
+    let status = group.status().await?;
+    let problems = status.problems(group.name());
+    let time = Time {
+        clock_ms: status.clock_ms,
+        now_ms: status.time.now_ms,
+        expiry_ms: status.time.expiry_ms,
+        state: status.time_state.name().to_owned(),
+        problem: status.time_problem(group.name()).unwrap_or_default(),
+    };
+    let member = |(member, state): (GroupMember, MemberHealth)| Member {
         id: member.id.0,
         voter: member.voter,
         leader: member.leader,
         address: member.address.unwrap_or_default(),
         matched: member.matched,
+        health: state.health.name().to_owned(),
+        applied: state.applied,
+        clock_ahead_ms: state.clock_ahead_ms,
     };
-    Description {
+    let GroupStatus { group, report, health, .. } = status;
+    Ok(Description {
         founder: group.founder.0,
         term: group.term,
         last: group.last,
         applied: group.applied,
         digest: group.digest,
-        members: group.members.into_iter().map(member).collect(),
+        members: group.members.into_iter().zip(health).map(member).collect(),
         layout: group.layout,
         layout_known: group.layout_known,
         answer: None,
-    }
+        last_id: Some(codec::id(report.last)),
+        applied_id: Some(codec::id(report.applied)),
+        time: Some(time),
+        problems: [problems.obstacles, problems.warnings].concat(),
+        unfounded: None,
+    })
 }

@@ -74,11 +74,11 @@ pub(super) fn decode(from: MemberId, message: wire::Message) -> Result<Message, 
     Ok(Message { from, term: Term(message.term), body })
 }
 
-fn id(id: EntryId) -> wire::EntryId {
+pub(super) fn id(id: EntryId) -> wire::EntryId {
     wire::EntryId { term: id.term.0, index: id.index.0 }
 }
 
-fn entry_id(id: wire::EntryId) -> EntryId {
+pub(super) fn entry_id(id: wire::EntryId) -> EntryId {
     EntryId::new(id.term, id.index)
 }
 

@@ -9,12 +9,12 @@ use tokio::time::Instant;
 use tonic::Response;
 
 use super::peers::{Me, client};
-use crate::core::MemberId;
+use crate::core::{EntryId, MemberId};
 
 /// How long members are looked for before a new one gives up.
-const FIND_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const FIND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Between two questions.
-const PAUSE: Duration = Duration::from_millis(100);
+pub(super) const PAUSE: Duration = Duration::from_millis(100);
 /// For one answer; a change of the membership waits for a quorum.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -40,19 +40,31 @@ async fn ask(me: &Me, address: &str, question: Question) -> Result<Group> {
     Ok(group)
 }
 
-/// Who founded the group whose members are at `seeds`: as a member says that follows a leader other than at this one's address, so that a quorum has everything.
+/// Asks the member at `address` to describe its group.
+pub(super) async fn describe(me: &Me, address: &str) -> Result<Group> {
+    ask(me, address, Question::Describe).await
+}
+
+/// Returns whether a group has a leader at another address than this member's.
+pub(super) fn has_leader(me: &Me, group: &Group) -> bool {
+    group.members.iter().any(|member| member.leader && member.address != me.address)
+}
+
+/// Returns the founder of the group at `seeds`, from a member that has a leader and whose log reaches `committed`.
 ///
 /// # Errors
 /// Where none of them does within a minute: the last one's reason. A refusal for good at once.
-pub(super) async fn founder(me: &Me, seeds: &[String]) -> Result<MemberId> {
+pub(super) async fn founder(me: &Me, seeds: &[String], committed: EntryId) -> Result<MemberId> {
     let deadline = Instant::now() + FIND_TIMEOUT;
     loop {
         let mut last = Error::invalid("no address of another member is set");
         for seed in seeds.iter().filter(|seed| **seed != me.address) {
-            match ask(me, seed, Question::Describe).await {
-                Ok(group) if group.members.iter().any(|member| member.leader && member.address != me.address) => {
-                    return Ok(MemberId(group.founder));
+            match describe(me, seed).await {
+                Ok(group) if group.term < committed.term.0 || group.last < committed.index.0 => {
+                    let text = format!("its log lacks the committed entry {committed}; is it an older copy?");
+                    last = Error::new(ErrorCode::Unavailable, text).context(seed);
                 }
+                Ok(group) if has_leader(me, &group) => return Ok(MemberId(group.founder)),
                 Ok(_) => last = Error::new(ErrorCode::Unavailable, "it knows no leader").context(seed),
                 Err(error) if error.code == ErrorCode::Unauthenticated => return Err(error.context(seed)),
                 Err(error) => last = error.context(seed),

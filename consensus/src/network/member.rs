@@ -9,20 +9,24 @@ use ozone_common::env::{Disk, Env};
 use ozone_common::id::{ClientId, ClusterId};
 use ozone_common::limits::RPC_MESSAGE_MAX;
 use ozone_common::peer::{ClusterSecret, PeerRole};
-use ozone_common::{Error, Result};
+use ozone_common::{Error, ErrorCode, Result};
 use ozone_kvstore::{Table, TableOptions};
 use ozone_proto::consensus::v1::members_server::MembersServer;
 use ozone_rpc::session::hello::Doorkeeper;
+use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::book::Book;
+use super::init;
 use super::join;
+use super::monitor::Monitor;
 use super::peers::{Me, Peers};
 use super::present::Present;
 use super::server::Service;
 use crate::core::MemberId;
 use crate::executor::Executor;
+use crate::group::marks::Marks;
 use crate::group::{Group, GroupConfig, Limits, OpenStore, StopReason, damage};
 use crate::identity::{self, Identity};
 
@@ -95,8 +99,15 @@ impl MemberConfig {
     }
 
     /// As messages name the role.
-    fn label(&self) -> String {
+    pub(super) fn label(&self) -> String {
         self.name.to_ascii_uppercase()
+    }
+
+    /// Returns how the member with this id presents itself to the others.
+    pub(super) fn me(&self, member: ClientId, secret: &ClusterSecret, env: &Env) -> Me {
+        let Self { service, role, address, layout, .. } = self;
+        let (secret, env) = (secret.clone(), env.clone());
+        Me { service, role: *role, member, address: address.clone(), layout: *layout, secret, env }
     }
 
     /// Whether the settings name members besides this one.
@@ -128,9 +139,27 @@ impl<E: Executor + Clone> Member<E> {
         on_hint: impl Fn(E::Hint) + Send + Sync + 'static,
         stopped: CancellationToken,
     ) -> Result<Self> {
+        Self::open_on(None, config, secret, env, store, executor, on_hint, stopped).await
+    }
+
+    /// Opens the member as [`Member::open`] does. While it has no group, it answers other members on `listener`, the
+    /// role's port, which they need in order to found the group.
+    ///
+    /// # Errors
+    /// As [`Member::open`].
+    pub async fn open_on(
+        listener: Option<&TcpListener>,
+        config: MemberConfig,
+        secret: ClusterSecret,
+        env: &Env,
+        store: Arc<dyn OpenStore>,
+        executor: E,
+        on_hint: impl Fn(E::Hint) + Send + Sync + 'static,
+        stopped: CancellationToken,
+    ) -> Result<Self> {
         let (label, on_hint) = (config.label(), Arc::new(on_hint));
         let parts = Parts { config, secret, env: env.clone(), store, executor, on_hint, stopped };
-        let mut identity = parts.identify().await?;
+        let mut identity = parts.identify(listener).await?;
         if let Some(found) = parts.damage().await? {
             identity = parts.begin_anew(&found).await?;
         }
@@ -193,22 +222,27 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Parts<E, H> {
     }
 
     fn me(&self, member: ClientId) -> Me {
-        let MemberConfig { service, role, address, layout, .. } = &self.config;
-        let (secret, env) = (self.secret.clone(), self.env.clone());
-        Me { service, role: *role, member, address: address.clone(), layout: *layout, secret, env }
+        self.config.me(member, &self.secret, &self.env)
     }
 
     /// Whose folder it is; makes it somebody's where it is nobody's.
-    async fn identify(&self) -> Result<Identity> {
+    async fn identify(&self, listener: Option<&TcpListener>) -> Result<Identity> {
         if let Some(identity) = self.on_folder(identity::load).await? {
             return Ok(identity);
         }
-        if self.config.beginning == Beginning::Join {
-            return self.new_member().await;
+        let may_found = self.on_folder(|env, folder, _, _| Ok(identity::may_found(env, folder))).await?;
+        if may_found || self.config.beginning == Beginning::Join {
+            let me = self.me(ClientId::random(&*self.env.rng));
+            let negotiation = init::negotiate(&me, &self.config, may_found, listener);
+            let stopped = || Error::new(ErrorCode::ShuttingDown, "stopped while waiting for the other members");
+            return match self.stopped.run_until_cancelled(negotiation).await.ok_or_else(stopped)?? {
+                None => self.on_folder(identity::found).await,
+                Some(founder) => self.new_member(founder).await,
+            };
         }
         if self.config.has_others() || self.config.beginning == Beginning::Known {
             return Err(Error::invalid(format!(
-                "{} folder `{}` is empty: is its disk mounted? A member that lost its disk starts with --bootstrap where others are left; --init begins a new group, which knows nothing of what there was",
+                "{} folder `{}` is empty: is its disk mounted? A member that lost its disk starts with --bootstrap where others are left; the members of a new cluster are prepared with --init",
                 self.config.label(),
                 self.config.folder.display()
             )));
@@ -217,9 +251,8 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Parts<E, H> {
     }
 
     /// Makes the folder that of a new member, which has yet to join.
-    async fn new_member(&self) -> Result<Identity> {
+    async fn new_member(&self, founder: MemberId) -> Result<Identity> {
         let member = ClientId::random(&*self.env.rng);
-        let founder = join::founder(&self.me(member), &self.config.members).await?;
         let identity = Identity { member, founder, joining: true };
         let saved = identity.clone();
         self.on_folder(move |env, folder, role, cluster| identity::save(env, folder, role, cluster, &saved)).await?;
@@ -250,10 +283,17 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Parts<E, H> {
         let text = found.clone();
         // ORDER: noted first and forgotten last, so that a start after a crash does the rest.
         self.on_damage(move |disk, folder| damage::note(disk, folder, &text)).await?;
-        let nobody = |error: Error| error.context(format!("{found}; to begin anew from the others"));
-        join::founder(&self.me(ClientId::random(&*self.env.rng)), &self.config.members).await.map_err(nobody)?;
+        let nobody = |error: Error| {
+            let name = self.config.name;
+            let next = format!("start the other members, or run `ozone {name} --recover` on one with intact files");
+            Error::new(error.code, format!("{found}; to begin anew from the others: {}; {next}", error.message))
+        };
+        // Even damaged files are not given up for members that have less.
+        let committed = self.on_damage(Marks::read).await?.highest();
+        let me = self.me(ClientId::random(&*self.env.rng));
+        let founder = join::founder(&me, &self.config.members, committed).await.map_err(nobody)?;
         self.on_damage(damage::set_aside).await?;
-        let identity = self.new_member().await?;
+        let identity = self.new_member(founder).await?;
         self.on_damage(damage::forget_note).await?;
         Ok(identity)
     }
@@ -286,6 +326,8 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Parts<E, H> {
         let service = MembersServer::new(service)
             .max_decoding_message_size(RPC_MESSAGE_MAX)
             .max_encoding_message_size(RPC_MESSAGE_MAX);
+        let (seeds, folder) = (config.members.clone(), config.folder.clone());
+        tasks.spawn(Monitor { me: me.clone(), group: group.clone(), seeds, folder }.run(stopped.clone()));
         if identity.joining {
             let joining = Joining { me, seeds: config.members, folder: config.folder, identity };
             // The others answer it only once this member serves, which is soon.

@@ -10,8 +10,10 @@
 mod admin;
 mod book;
 mod codec;
+mod init;
 mod join;
 mod member;
+mod monitor;
 mod peers;
 mod present;
 mod queue;
@@ -19,5 +21,6 @@ mod server;
 mod snapshot;
 
 pub use admin::administer;
+pub use init::{init, recover};
 pub use member::{Beginning, Member, MemberConfig, check_address};
 pub use server::Service;

@@ -124,6 +124,10 @@ impl Transport for Peers {
         self.shared.book.layout(member)
     }
 
+    fn delivers_reports(&self) -> bool {
+        true
+    }
+
     fn fetch(&self, from: MemberId, folder: &Path, done: Fetched) {
         let (shared, folder) = (self.shared.clone(), folder.to_path_buf());
         self.shared.runtime.spawn(async move {

@@ -21,7 +21,7 @@ use super::codec;
 use super::peers::Me;
 use super::present::{Connected, Present};
 use super::snapshot::Opened;
-use crate::call::{GroupMember, GroupMembers};
+use crate::call::GroupMember;
 use crate::core::{Change, MemberId};
 use crate::executor::Executor;
 use crate::group::Group;
@@ -105,7 +105,7 @@ impl<E: Executor> Service<E> {
     }
 
     /// The next step of a member that wants to vote.
-    async fn admit_member(&self, member: MemberId, address: &str) -> Result<GroupMembers> {
+    async fn admit_member(&self, member: MemberId, address: &str) -> Result<()> {
         let group = self.group.members().await?;
         let change = match group.members.iter().find(|known| known.id == member) {
             None => Change::AddLearner(member),
@@ -117,17 +117,17 @@ impl<E: Executor> Service<E> {
                 };
                 match group.members.iter().find(lost) {
                     Some(lost) => Change::Remove(lost.id),
-                    None => return Ok(group),
+                    None => return Ok(()),
                 }
             }
         };
-        self.group.change_members(change).await?;
-        self.group.members().await
+        self.group.change_members(change).await
     }
-}
 
-fn reply(group: GroupMembers, answer: Greeting) -> GroupReply {
-    GroupReply { answer: Some(answer), ..describe(group) }
+    async fn reply(&self, answer: Greeting) -> Result<Response<GroupReply>, Status> {
+        let group = describe(&self.group).await.map_err(to_status)?;
+        Ok(Response::new(GroupReply { answer: Some(answer), ..group }))
+    }
 }
 
 #[tonic::async_trait]
@@ -164,13 +164,12 @@ impl<E: Executor> Members for Service<E> {
 
     async fn describe(&self, request: Request<Greeting>) -> Result<Response<GroupReply>, Status> {
         let (_, answer, _connected) = self.admit(Some(request.get_ref())).map_err(to_status)?;
-        let group = self.group.members().await.map_err(to_status)?;
-        Ok(Response::new(reply(group, answer)))
+        self.reply(answer).await
     }
 
     async fn join(&self, request: Request<Greeting>) -> Result<Response<GroupReply>, Status> {
         let (member, answer, _connected) = self.admit(Some(request.get_ref())).map_err(to_status)?;
-        let group = self.admit_member(member, &request.get_ref().address).await.map_err(to_status)?;
-        Ok(Response::new(reply(group, answer)))
+        self.admit_member(member, &request.get_ref().address).await.map_err(to_status)?;
+        self.reply(answer).await
     }
 }

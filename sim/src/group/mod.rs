@@ -12,6 +12,7 @@ mod clients;
 mod faults;
 mod history;
 mod node;
+mod reports;
 mod role;
 mod run;
 mod world;

@@ -21,7 +21,7 @@ use crate::dice::Dice;
 
 const FOLDER: &str = "/group";
 /// When simulated time begins, UTC.
-const EPOCH_MS: u64 = 1_700_000_000_000;
+pub(super) const EPOCH_MS: u64 = 1_700_000_000_000;
 
 /// Opens stores in memory. Those in use lose at a crash what was not flushed; others are opened anew from their files each time.
 struct Stores {
@@ -67,7 +67,8 @@ pub(super) struct Fetch {
     pub done: Fetched,
 }
 
-struct Way(Arc<Post>);
+/// The way to the others, and whether members exchange reports in this run.
+struct Way(Arc<Post>, bool);
 
 impl Transport for Way {
     fn send(&self, envelope: Envelope) {
@@ -79,6 +80,9 @@ impl Transport for Way {
     fn layout(&self, _member: MemberId) -> Option<u32> {
         Some(FIRST_LAYOUT)
     }
+    fn delivers_reports(&self) -> bool {
+        self.1
+    }
     fn fetch(&self, from: MemberId, folder: &Path, done: Fetched) {
         self.0.fetches.lock().push(Fetch { from, folder: folder.to_path_buf(), done });
     }
@@ -89,7 +93,7 @@ pub(super) struct Node {
     pub disk: MemDisk,
     stores: Arc<Stores>,
     pub clock: Clock,
-    shown: Arc<ManualClock>,
+    pub shown: Arc<ManualClock>,
     env: Env,
     pub post: Arc<Post>,
     /// Counts starts.
@@ -107,7 +111,11 @@ impl Node {
         let env = Env { clock: shown.clone(), rng, disk: Arc::new(disk.clone()) };
         let stores = Arc::new(Stores { disk: disk.clone(), in_use: Mutex::default() });
         let (clock, post) = (Clock::new(now_us, dice), Arc::default());
-        Self { id, disk, stores, clock, shown, env, post, life: 0, member: None, wake_at: None, paused_until: 0 }
+        let node =
+            Self { id, disk, stores, clock, shown, env, post, life: 0, member: None, wake_at: None, paused_until: 0 };
+        node.tell_time(now_us);
+        node.shown.jump_to(EPOCH_MS + now_us / 1000);
+        node
     }
 
     /// Its clock shows what time it is.
@@ -118,7 +126,7 @@ impl Node {
     }
 
     /// Starts the process on what is there.
-    pub fn start(&mut self, founder: MemberId, limits: Limits) -> Result<(), StopReason> {
+    pub fn start(&mut self, founder: MemberId, limits: Limits, has_reports: bool) -> Result<(), StopReason> {
         let config = GroupConfig {
             name: "sim",
             group: [7; 16],
@@ -133,7 +141,7 @@ impl Node {
         self.life += 1;
         self.wake_at = None;
         self.post = Arc::default();
-        let way = Arc::new(Way(self.post.clone()));
+        let way = Arc::new(Way(self.post.clone(), has_reports));
         self.member = Some(Stepped::open(config, &self.env, self.stores.clone(), way, Registers)?);
         Ok(())
     }

@@ -29,7 +29,7 @@ fn run(seed: u64, print: bool) -> Result<Report> {
     }
     world.heal()?;
     let (answered, deadline) = (world.history.len(), world.now_us + HEAL_WITHIN_US);
-    while !(world.history.len() > answered + 20 && world.agrees()) {
+    while !(world.history.len() > answered + 20 && world.agrees() && !world.is_misdated) {
         world.step()?;
         if world.now_us > deadline {
             bail!(

@@ -38,6 +38,8 @@ pub(super) enum Event {
     },
     Client(usize),
     Admin,
+    /// Members exchange reports, and a wall clock may jump.
+    Reports,
     Fault,
 }
 
@@ -54,6 +56,8 @@ pub struct Report {
     pub fetches: u64,
     /// Members ever.
     pub members: u64,
+    /// Jumps of a wall clock.
+    pub clock_jumps: u64,
 }
 
 impl Report {
@@ -63,6 +67,7 @@ impl Report {
         self.crashes += other.crashes;
         self.fetches += other.fetches;
         self.members += other.members;
+        self.clock_jumps += other.clock_jumps;
     }
 }
 
@@ -82,6 +87,12 @@ pub(super) struct World {
     pub links: Links,
     pub limits: Limits,
     pub healed: bool,
+    /// Whether members exchange reports and wall clocks jump in this run.
+    has_reports: bool,
+    /// The member whose wall clock is wrong, and by how many milliseconds.
+    pub wrong_clock: Option<(MemberId, i64)>,
+    /// Whether the leader's date was in the future at the last exchange of reports.
+    pub is_misdated: bool,
     pub clients: Vec<Client>,
     pub client_us_max: u64,
     pub fault_us_max: u64,
@@ -108,6 +119,9 @@ impl World {
             links: Links::draw(&mut dice, rough),
             limits: limits(&mut dice),
             healed: false,
+            has_reports: seed.is_multiple_of(4),
+            wrong_clock: None,
+            is_misdated: false,
             clients: Vec::new(),
             client_us_max: dice.between(5_000, 60_000),
             fault_us_max: dice.between(100_000, 1_500_000),
@@ -123,6 +137,9 @@ impl World {
             world.after(0, Event::Client(number));
         }
         world.after(0, Event::Admin);
+        if world.has_reports {
+            world.after(0, Event::Reports);
+        }
         // First the group grows.
         world.after(3_000_000, Event::Fault);
         Ok(world)
@@ -182,6 +199,7 @@ impl World {
             Event::Restart { node } => self.start(node),
             Event::Resume { node } => self.turn(node),
             Event::Client(number) => self.client(number),
+            Event::Reports => self.exchange_reports(),
             Event::Admin => self.administer(),
             Event::Fault if self.healed => Ok(()),
             Event::Fault => self.fault(),
@@ -192,7 +210,8 @@ impl World {
         let (now_us, limits) = (self.now_us, self.limits);
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.member.is_none()) else { return Ok(()) };
         node.tell_time(now_us);
-        node.start(FOUNDER, limits).with_context(|| format!("member {id} does not start on what it left"))?;
+        node.start(FOUNDER, limits, self.has_reports)
+            .with_context(|| format!("member {id} does not start on what it left"))?;
         self.trace.note(now_us, "start", &[id.0, node.life]);
         self.turn(id)
     }

@@ -15,6 +15,7 @@ fn clients_see_one_register_each_whatever_happens() {
         ("operations", total.operations, 100 * SEEDS),
         ("crashes", total.crashes, 4 * SEEDS),
         ("snapshots fetched", total.fetches, SEEDS / 4),
+        ("clock jumps", total.clock_jumps, SEEDS / 4),
         ("members", total.members, 2 * SEEDS),
     ];
     for (what, count, least) in happened {

@@ -45,6 +45,12 @@ impl<E: Executor> Member<E> {
             Admin::Describe(answer) => {
                 let _gone = answer.send(self.describe());
             }
+            Admin::Status(answer) => {
+                let _gone = answer.send(self.status());
+            }
+            Admin::Time(change, admin_ms, answer) => self.change_time(change, admin_ms, answer),
+            Admin::Report(member, report) => self.peer_reported(member, report),
+            Admin::Witness(offset) => self.witness_reported(offset),
             Admin::Snapshot => self.snapshot_wanted = true,
             Admin::Damaged(found) => {
                 tracing::error!(group = self.parts.name, found, "the store is damaged");

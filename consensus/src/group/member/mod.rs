@@ -9,6 +9,7 @@
 //! - The overlay holds exactly the rows of `pending`; both die with leadership.
 
 mod admin;
+mod monitor;
 mod snapshot;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -32,6 +33,7 @@ use super::metrics::Metrics;
 use super::position::Position;
 use super::sessions::{self, Admission, Sessions};
 use super::snapshots::Folders;
+use super::time::Reading;
 use super::{Limits, OpenStore, Standing, StopReason};
 use crate::core::{Entry, EntryId, HardState, Index, MemberId, Payload, Raft, ReadDone, ReadId, ReadLog, Role, Term};
 use crate::executor::{Effects, Executor, Stamp};
@@ -169,6 +171,7 @@ pub(super) struct Parts<E: Executor> {
 /// See the module.
 pub(super) struct Member<E: Executor> {
     parts: Parts<E>,
+    monitor: monitor::Monitor,
     overlay: Overlay,
     leading: Option<Leading>,
     commands: VecDeque<Proposal<E::Command>>,
@@ -208,6 +211,7 @@ impl<E: Executor> Member<E> {
     pub fn new(parts: Parts<E>) -> Self {
         let unsaved_bytes = parts.log.disk_bytes();
         Self {
+            monitor: monitor::Monitor::new(parts.raft.id(), Reading::of(&*parts.clock)),
             parts,
             overlay: Overlay::default(),
             leading: None,
@@ -269,7 +273,8 @@ impl<E: Executor> Member<E> {
 
     /// When it is to have a turn although nothing comes: at that boot time.
     pub fn next_due(&self) -> Option<Duration> {
-        self.parts.raft.next_due()
+        let check = self.monitor.next_due();
+        Some(self.parts.raft.next_due().map_or(check, |due| due.min(check)))
     }
 
     fn wait(&self) -> Arrived<E::Command> {
@@ -280,10 +285,14 @@ impl<E: Executor> Member<E> {
         self.parts.inbox.take(!self.may_execute(), due)
     }
 
+    /// Whether this member leads and has applied everything of earlier terms.
+    fn executes(&self) -> bool {
+        self.leading.as_ref().is_some_and(|leading| leading.state.is_some())
+    }
+
     /// Whether there is a command that can be executed now.
     fn may_execute(&self) -> bool {
-        let ready = self.leading.as_ref().is_some_and(|leading| leading.state.is_some());
-        ready && !self.commands.is_empty() && self.pending_bytes < PENDING_BYTES_MAX
+        self.executes() && !self.commands.is_empty() && self.pending_bytes < PENDING_BYTES_MAX
     }
 
     /// Answers what it can, then makes everything durable, so that the next start replays nothing.
@@ -296,9 +305,14 @@ impl<E: Executor> Member<E> {
 
     /// Takes what arrived and does all that can be done without waiting.
     pub fn turn(&mut self, arrived: Arrived<E::Command>) -> Result<(), StopReason> {
-        self.parts.raft.tick(self.parts.clock.boot());
+        let now = self.parts.clock.boot();
+        self.parts.raft.tick(now);
         for message in arrived.messages {
+            self.monitor.peers.message_from(message.from, now);
             self.parts.raft.step(message);
+        }
+        if let Some(conflict) = self.parts.raft.conflict() {
+            return Err(StopReason::Conflict(conflict));
         }
         self.commands.extend(arrived.proposals);
         self.refuse_beyond_bound();
@@ -318,7 +332,12 @@ impl<E: Executor> Member<E> {
         // else would say that execution may begin.
         self.carry_out()?;
         self.become_ready()?;
-        if self.may_execute() {
+        self.check(now)?;
+        if self.monitor.waiting.is_empty() && self.parts.reserve.is_short() {
+            // The time alone is no reason to use the space that is kept back.
+            self.monitor.postpone_record(now);
+        }
+        if self.may_execute() || self.executes() && self.monitor.must_record(now) {
             self.execute()?;
             self.carry_out()?;
         }
@@ -370,6 +389,10 @@ impl<E: Executor> Member<E> {
                 self.commands.drain(..).for_each(|proposal| {
                     let _gone = proposal.answer.send(Err(error.clone()));
                 });
+                for answer in self.monitor.waiting.drain(..) {
+                    let _gone = answer.send(Err(error.clone()));
+                }
+                self.monitor.postpone_record(self.parts.clock.boot());
                 return Ok(());
             }
             Err(error) => return Err(error.into()),
@@ -381,9 +404,16 @@ impl<E: Executor> Member<E> {
         let digest = state.digest;
         let (mut batch, mut bytes) = (Batch::new(), 0);
         let (mut waiters, mut hints, mut unchanged) = (Vec::new(), Vec::new(), Vec::new());
+        let reading = Reading::of(&*self.parts.clock);
+        let time = self.monitor.time.stamp(reading, state.now_ms);
+        let now_ms = time.now_ms;
+        if now_ms < state.now_ms {
+            state.sessions.rewind(now_ms);
+            self.monitor.row_stale = true;
+        }
+        self.parts.executor.set_expiry_time(time.expiry_ms);
         while bytes < limits.batch_bytes && waiters.len() < limits.batch_commands {
             let Some(Proposal { call, command, answer }) = self.commands.pop_front() else { break };
-            let now_ms = self.parts.clock.now_ms().max(state.now_ms);
             if let Some(call) = &call {
                 match state.sessions.admit(call, now_ms) {
                     Admission::New => {}
@@ -432,7 +462,12 @@ impl<E: Executor> Member<E> {
         let after = if waiters.is_empty() { state.last } else { number };
         self.parts.metrics.unchanged.increment(unchanged.len() as u64);
         self.parts.metrics.queue.set(self.commands.len() as f64);
-        if !waiters.is_empty() {
+        let must_record = self.monitor.must_record(started);
+        if must_record || !waiters.is_empty() {
+            if std::mem::take(&mut self.monitor.row_stale) || must_record {
+                self.monitor.time.row(reading).write(&mut batch);
+                self.monitor.postpone_record(started);
+            }
             let commands = state.sequence + 1 - first_sequence;
             let fence = Fence { term: *term, first_sequence, commands, now_ms: state.now_ms, digest };
             let entry = batch_entry::encode(&fence, &batch);
@@ -448,6 +483,7 @@ impl<E: Executor> Member<E> {
                 Ok(id) => {
                     assert_eq!(id.index, number, "nothing else is proposed in between");
                     self.pending_bytes += bytes;
+                    self.changes.extend(self.monitor.waiting.drain(..).map(|answer| (id, answer)));
                     self.pending.push_back(Pending { id, fence, digest, batch, bytes, waiters, hints });
                 }
                 // Leadership is being handed over: what was just executed never was.
@@ -529,6 +565,13 @@ impl<E: Executor> Member<E> {
     }
 
     fn take_role(&mut self, role: Role) -> Result<(), StopReason> {
+        let raft = &self.parts.raft;
+        if role == (Role::Follower { leader: None })
+            && self.leading.as_ref().is_some_and(|leading| leading.term == raft.term())
+            && raft.members().is_voter(raft.id())
+        {
+            tracing::warn!(group = self.parts.name, "lost the quorum: a majority of the voters does not respond");
+        }
         match (role, &self.leading) {
             (Role::Leader { term, .. }, Some(leading)) if leading.term == term => return Ok(()),
             _ => self.stop_leading(),
@@ -560,13 +603,21 @@ impl<E: Executor> Member<E> {
         for (_, answer) in self.changes.drain(..) {
             let _gone = answer.send(Err(error.clone()));
         }
+        self.refuse_time_changes();
         self.pending_bytes = 0;
         self.overlay.clear();
         self.leading = None;
     }
 
+    fn refuse_time_changes(&mut self) {
+        for answer in std::mem::take(&mut self.monitor.waiting) {
+            let _gone = answer.send(Err(self.not_leader()));
+        }
+    }
+
     /// Forgets what it executed last and goes on once everything in the log is applied.
     fn lead_again_later(&mut self) {
+        self.refuse_time_changes();
         let after = self.parts.raft.last().index;
         self.overlay.clear();
         for pending in &self.pending {
@@ -626,6 +677,7 @@ impl<E: Executor> Member<E> {
                         self.parts.position.now_ms = fence.now_ms;
                         self.parts.position.digest = digest;
                         all.extend(rows);
+                        self.changed(entry.id);
                     } else if done.last().is_some_and(|own| own.id == entry.id) {
                         return Err(StopReason::Invariant(format!(
                             "entry {} of this leader's own term is void",
@@ -672,12 +724,17 @@ impl<E: Executor> Member<E> {
 
     /// A leader executes once everything of earlier terms is applied.
     fn become_ready(&mut self) -> Result<(), StopReason> {
+        let applied = self.parts.position.index();
+        if self.leading.as_ref().is_none_or(|leading| leading.state.is_some() || applied < leading.after) {
+            return Ok(());
+        }
+        let mut sessions = Sessions::load(&*self.parts.store, self.parts.limits.sessions_max)?;
+        sessions.rewind(self.lead_time()?);
         let position = &self.parts.position;
-        let Some(leading) = &mut self.leading else { return Ok(()) };
-        if leading.state.is_none() && position.index() >= leading.after {
+        if let Some(leading) = &mut self.leading {
             assert!(self.overlay.is_empty(), "what a leader executed is applied before it executes anew");
             leading.state = Some(LeaderState {
-                sessions: Sessions::load(&*self.parts.store, self.parts.limits.sessions_max)?,
+                sessions,
                 sequence: position.sequence,
                 now_ms: position.now_ms,
                 digest: position.digest,

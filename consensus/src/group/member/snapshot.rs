@@ -12,6 +12,8 @@ use crate::executor::Executor;
 
 /// Bytes that a snapshot takes beside what it has the store write: links, and a few small files.
 const SNAPSHOT_ROOM: u64 = 256 << 10;
+/// LIMIT: how many times `kept_log_bytes` a leader keeps for a member that answers and is catching up.
+const KEPT_FOR_REACHABLE_FACTOR: u64 = 32;
 
 impl<E: Executor> Member<E> {
     /// Begins a snapshot where the log has grown enough since the last.
@@ -73,9 +75,12 @@ impl<E: Executor> Member<E> {
 
     /// Cuts the log behind the latest snapshot, but for what a member still needs that was away, or is fetching a snapshot: else it would have to fetch another one right after it.
     pub(super) fn cut_log(&mut self) -> Result<(), StopReason> {
-        let is_long = self.parts.log.disk_bytes() > self.parts.limits.kept_log_bytes;
-        let index = if is_long || self.parts.reserve.is_short() {
+        let (bytes, kept) = (self.parts.log.disk_bytes(), self.parts.limits.kept_log_bytes);
+        let index = if bytes > kept.saturating_mul(KEPT_FOR_REACHABLE_FACTOR) || self.parts.reserve.is_short() {
             self.parts.raft.snapshot().last.index
+        } else if bytes > kept {
+            let now = self.parts.clock.boot();
+            self.parts.raft.needless_for(|member| self.monitor.peers.was_heard(member, now))
         } else {
             self.parts.raft.needless()
         };

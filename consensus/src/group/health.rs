@@ -1,0 +1,152 @@
+//! The health of a group's members, as one member sees it from their reports and messages. Pure.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use crate::core::{Index, MemberId};
+
+/// A member counts as reachable for this long after its last Raft message, even if it gives no report.
+const MESSAGE_TTL: Duration = Duration::from_millis(500);
+/// A report, and the clock reading in it, is used for this long.
+const REPORT_TTL: Duration = Duration::from_secs(3);
+/// A member that is catching up may be silent for this long, such as while it installs a snapshot.
+const SILENCE_MAX: Duration = Duration::from_secs(300);
+/// A member lags if it has not applied what another member had applied this long ago.
+const LAG_MAX: Duration = Duration::from_secs(2);
+
+/// Whether a member takes part in its group.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Health {
+    /// It answers and has applied the recent entries.
+    Healthy,
+    /// It answers, but lacks entries that were committed some time ago.
+    Lagging,
+    /// It does not answer.
+    Unreachable,
+}
+
+impl Health {
+    /// Returns the name that admins see.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Healthy => "HEALTHY",
+            Self::Lagging => "LAGGING",
+            Self::Unreachable => "UNREACHABLE",
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Peer {
+    message_at: Option<Duration>,
+    /// When the last request for a report succeeded, and the applied index in it.
+    report: Option<(Duration, Index)>,
+    /// The offset of its clock from this member's boot clock.
+    clock: Option<i64>,
+    /// Why the last request for a report failed.
+    failure: Option<String>,
+}
+
+/// What is known about the other members. All times are boot times.
+#[derive(Debug, Default)]
+pub(super) struct Peers {
+    peers: BTreeMap<MemberId, Peer>,
+    /// The highest applied index of any member at recent times, oldest first.
+    applied: VecDeque<(Duration, Index)>,
+}
+
+impl Peers {
+    pub fn message_from(&mut self, member: MemberId, now: Duration) {
+        self.peers.entry(member).or_default().message_at = Some(now);
+    }
+
+    pub fn reported(&mut self, member: MemberId, applied: Index, clock: Option<i64>, now: Duration) {
+        let peer = self.peers.entry(member).or_default();
+        (peer.report, peer.clock, peer.failure) = (Some((now, applied)), clock, None);
+    }
+
+    pub fn failed(&mut self, member: MemberId, failure: String) {
+        let peer = self.peers.entry(member).or_default();
+        (peer.report, peer.clock, peer.failure) = (None, None, Some(failure));
+    }
+
+    /// Records how far the group is, given an index that is known to be committed, and forgets former members.
+    pub fn sample(&mut self, committed: Index, now: Duration, is_member: impl Fn(MemberId) -> bool) {
+        self.peers.retain(|member, _| is_member(*member));
+        let reported = self.peers.values().filter_map(|peer| peer.report.map(|(_, applied)| applied));
+        self.applied.push_back((now, reported.fold(committed, Index::max)));
+        while self.applied.get(1).is_some_and(|(at, _)| *at + LAG_MAX + REPORT_TTL < now) {
+            self.applied.pop_front();
+        }
+    }
+
+    /// Returns the health of a member that had applied `applied` at the time `at`.
+    pub fn health_at(&self, applied: Index, at: Duration) -> Health {
+        let due = self.applied.iter().rev().find(|(then, _)| *then + LAG_MAX <= at).or(self.applied.front());
+        if due.is_some_and(|(_, due)| applied < *due) { Health::Lagging } else { Health::Healthy }
+    }
+
+    /// Returns another member's health. `matched` is how much of the log it has, if this member leads.
+    pub fn health(&self, member: MemberId, matched: Option<Index>, now: Duration) -> Health {
+        let speaks = self.peers.get(&member).and_then(|peer| peer.message_at).is_some_and(|at| now <= at + MESSAGE_TTL);
+        match self.report(member, now) {
+            Some((at, applied)) => self.health_at(applied, at),
+            None if speaks => matched.map_or(Health::Healthy, |matched| self.health_at(matched, now)),
+            None => Health::Unreachable,
+        }
+    }
+
+    /// Returns whether a member has sent a message recently enough to be worth keeping the log for.
+    pub fn was_heard(&self, member: MemberId, now: Duration) -> bool {
+        self.peers.get(&member).and_then(|peer| peer.message_at).is_some_and(|at| now <= at + SILENCE_MAX)
+    }
+
+    /// Returns when a member last reported and its applied index, if that was recently.
+    pub fn report(&self, member: MemberId, now: Duration) -> Option<(Duration, Index)> {
+        self.peers.get(&member)?.report.filter(|(at, _)| now <= *at + REPORT_TTL)
+    }
+
+    /// Returns the offset of a member's clock from this member's boot clock, if it reported recently.
+    pub fn clock(&self, member: MemberId, now: Duration) -> Option<i64> {
+        self.report(member, now).and(self.peers.get(&member)?.clock)
+    }
+
+    /// Returns why the last request to a member failed.
+    pub fn failure(&self, member: MemberId) -> Option<&str> {
+        self.peers.get(&member)?.failure.as_deref()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OTHER: MemberId = MemberId(2);
+
+    #[test]
+    fn a_member_is_unreachable_from_the_first_failed_request_unless_its_messages_arrive() {
+        let (mut peers, now) = (Peers::default(), Duration::from_secs(9));
+        assert_eq!(peers.health(OTHER, None, now), Health::Unreachable);
+        peers.reported(OTHER, Index(5), Some(7), now);
+        assert_eq!((peers.health(OTHER, None, now), peers.clock(OTHER, now)), (Health::Healthy, Some(7)));
+        assert_eq!(peers.health(OTHER, None, now + 2 * REPORT_TTL), Health::Unreachable);
+        peers.failed(OTHER, "refused".into());
+        assert_eq!((peers.health(OTHER, None, now), peers.clock(OTHER, now)), (Health::Unreachable, None));
+        peers.message_from(OTHER, now);
+        assert_eq!(peers.health(OTHER, None, now), Health::Healthy);
+    }
+
+    #[test]
+    fn a_member_lags_by_time_and_not_by_the_number_of_entries() {
+        let mut peers = Peers::default();
+        for second in 0..100 {
+            peers.sample(Index(second * 10_000), Duration::from_secs(second), |_| true);
+        }
+        assert!(peers.applied.len() < 10);
+        let now = Duration::from_secs(99);
+        for (applied, health) in [(970_000, Health::Healthy), (969_999, Health::Lagging)] {
+            peers.reported(OTHER, Index(applied), None, now);
+            assert_eq!(peers.health(OTHER, Some(Index(990_000)), now), health);
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! The file `COMMITTED`: high-water marks of the committed log, which reveal a truncated log or an older majority.
+//!
+//! The marks are written about twice a second, after the entries are durable. They may be out of date but never early.
+
+use std::io;
+use std::path::Path;
+
+use ozone_common::checksum::crc32c;
+use ozone_common::env::Disk;
+
+use crate::core::EntryId;
+
+const FILE: &str = "COMMITTED";
+
+/// Entries that are known to be committed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Marks {
+    /// The last entry that this member applied.
+    pub applied: EntryId,
+    /// The latest entry that another member reported as applied.
+    pub others: EntryId,
+}
+
+impl Marks {
+    /// Reads the marks. A missing or corrupt file gives none, because the log does not depend on them.
+    pub fn read(disk: &dyn Disk, folder: &Path) -> io::Result<Self> {
+        let path = folder.join(FILE);
+        if !disk.exists(&path) {
+            return Ok(Self::default());
+        }
+        Ok(Self::parse(&String::from_utf8_lossy(&disk.read(&path)?)).unwrap_or_else(|| {
+            tracing::warn!(path = %path.display(), "ignoring corrupt commit marks; they will be written again");
+            Self::default()
+        }))
+    }
+
+    pub fn write(&self, disk: &dyn Disk, folder: &Path) -> io::Result<()> {
+        disk.write_atomic(&folder.join(FILE), self.text().as_bytes())
+    }
+
+    /// Returns the later of the marks.
+    pub fn highest(&self) -> EntryId {
+        self.applied.max(self.others)
+    }
+
+    fn text(&self) -> String {
+        let Self { applied, others } = self;
+        let numbers = format!("{} {} {} {}", applied.term.0, applied.index.0, others.term.0, others.index.0);
+        format!("{numbers} {:08x}\n", crc32c(numbers.as_bytes()))
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let mut numbers = text.split(' ').map(|number| number.parse().ok());
+        let mut id = || Some(EntryId::new(numbers.next()??, numbers.next()??));
+        Some(Self { applied: id()?, others: id()? }).filter(|marks| marks.text() == text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn marks_round_trip_and_a_truncated_or_changed_file_gives_none() {
+        let marks = Marks { applied: EntryId::new(3, 40), others: EntryId::new(4, 51) };
+        let text = marks.text();
+        assert_eq!(Marks::parse(&text), Some(marks));
+        assert!((0..text.len()).all(|length| Marks::parse(&text[..length]).is_none()));
+        assert_eq!(Marks::parse(&text.replacen("40", "90", 1)), None);
+    }
+}

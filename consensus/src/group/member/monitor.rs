@@ -1,0 +1,265 @@
+//! The member's regular look at the clocks and at the other members, and the logs and metrics that follow from it.
+
+use std::time::Duration;
+
+use ozone_common::time::Utc;
+use ozone_common::{Error, Result};
+use tokio::sync::oneshot;
+
+use super::Member;
+use crate::core::{MemberId, Report};
+use crate::executor::Executor;
+use crate::group::health::{Health, Peers};
+use crate::group::time::{OtherClocks, Reading, Refusal, TimeChange, TimeRow, TimeState, Timekeeper};
+use crate::group::{GroupStatus, MemberHealth, StopReason};
+
+/// The least time between two checks.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(250);
+/// An idle member wakes up for a check after this time.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// How often a leader writes the confirmed time to the log, which bounds what a restart forgets.
+const RECORD_INTERVAL: Duration = Duration::from_secs(60);
+/// How long the reading of a witness's clock is used.
+const WITNESS_TTL: Duration = Duration::from_secs(3);
+/// A group without a leader is logged after this time, which is longer than an ordinary election.
+const LEADERLESS_MAX: Duration = Duration::from_secs(3);
+/// How often a lasting problem is logged again.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(300);
+
+/// The state of the checks. All times are boot times.
+pub(super) struct Monitor {
+    pub time: Timekeeper,
+    pub peers: Peers,
+    witness: Option<(Duration, i64)>,
+    checked_at: Option<Duration>,
+    /// The next entry with commands must carry the time row.
+    pub row_stale: bool,
+    /// When the leader writes the time row even without commands.
+    record_due: Duration,
+    /// Admins who wait for the next time row to be applied.
+    pub waiting: Vec<oneshot::Sender<Result<()>>>,
+    led_at: Duration,
+    /// The conditions that were logged last, and when.
+    logged: (Conditions, Duration),
+}
+
+#[derive(PartialEq, Default)]
+struct Conditions {
+    leaderless: bool,
+    time: Option<TimeState>,
+    unhealthy: Vec<(MemberId, Health)>,
+}
+
+impl Monitor {
+    pub fn new(member: MemberId, now: Reading) -> Self {
+        let boot = Duration::from_millis(now.boot_ms);
+        Self {
+            time: Timekeeper::new(member, now),
+            peers: Peers::default(),
+            witness: None,
+            checked_at: None,
+            row_stale: true,
+            record_due: boot + RECORD_INTERVAL,
+            waiting: Vec::new(),
+            led_at: boot,
+            logged: (Conditions::default(), boot + LEADERLESS_MAX),
+        }
+    }
+
+    /// Returns when the member needs a turn for the next check.
+    pub fn next_due(&self) -> Duration {
+        self.checked_at.unwrap_or_default() + CHECK_INTERVAL_MAX
+    }
+
+    /// Returns whether a leader must write the time row now, even without commands.
+    pub fn must_record(&self, now: Duration) -> bool {
+        !self.waiting.is_empty() || now >= self.record_due
+    }
+
+    /// Notes that the time row was written, or that the disk has no space for it.
+    pub fn postpone_record(&mut self, now: Duration) {
+        self.record_due = now + RECORD_INTERVAL;
+    }
+}
+
+impl<E: Executor> Member<E> {
+    pub(super) fn reading(&self) -> Reading {
+        Reading::of(&*self.parts.clock)
+    }
+
+    /// Takes another member's report with the offset of its clock, or the reason why there is no report.
+    pub(super) fn peer_reported(&mut self, member: MemberId, report: Result<(Report, Option<i64>), String>) {
+        match report {
+            Ok((report, clock)) => {
+                self.parts.raft.peer_reported(member, report);
+                self.monitor.peers.reported(member, report.applied.index, clock, self.parts.clock.boot());
+            }
+            Err(failure) => {
+                self.parts.raft.peer_unreachable(member);
+                self.monitor.peers.failed(member, failure);
+            }
+        }
+    }
+
+    pub(super) fn witness_reported(&mut self, offset: i64) {
+        self.monitor.witness = Some((self.parts.clock.boot(), offset));
+    }
+
+    fn load_time(&mut self) -> Result<(), StopReason> {
+        let (row, now) = (TimeRow::read(&*self.parts.store)?, self.reading());
+        self.monitor.time.load(row.as_ref(), self.parts.position.now_ms, now);
+        Ok(())
+    }
+
+    fn compare_clocks(&mut self, now: Duration) {
+        let (members, reading) = (self.parts.raft.members(), self.reading());
+        let voters: Vec<i64> = members.voters().iter().filter_map(|id| self.monitor.peers.clock(*id, now)).collect();
+        let witness = match E::EXPIRES_DATA {
+            true => self.monitor.witness.filter(|(at, _)| now <= *at + WITNESS_TTL).map(|(_, offset)| offset),
+            // Nobody supplies a witness, and a date that is too late destroys nothing.
+            false => Some(reading.offset_of(reading.wall_ms)),
+        };
+        let witness = witness.filter(|_| members.voters().len() == 1);
+        let quorum = members.voters().len() / 2 + 1;
+        self.monitor.time.update(reading, OtherClocks { voters: &voters, quorum, witness });
+    }
+
+    /// Takes over the group's time when this member begins to execute. Returns the date.
+    pub(super) fn lead_time(&mut self) -> Result<u64, StopReason> {
+        let now = self.parts.clock.boot();
+        self.load_time()?;
+        self.compare_clocks(now);
+        self.monitor.time.start_leading();
+        self.monitor.row_stale = true;
+        self.monitor.postpone_record(now);
+        Ok(self.publish_time())
+    }
+
+    fn publish_time(&self) -> u64 {
+        let now = self.reading();
+        let time = self.monitor.time.time(now);
+        self.parts.standing.set_time(time, now);
+        time.now_ms
+    }
+
+    /// Carries out an admin's statement about the time. The admin is answered once the time row is applied.
+    pub(super) fn change_time(&mut self, change: TimeChange, admin_ms: u64, answer: oneshot::Sender<Result<()>>) {
+        let now = self.reading();
+        let refusal = match self.executes().then(|| self.monitor.time.change(change, admin_ms, now)) {
+            Some(Ok(())) => {
+                tracing::warn!(group = self.parts.name, ?change, time = %Utc::from_ms(admin_ms), "an admin set the time");
+                self.publish_time();
+                return self.monitor.waiting.push(answer);
+            }
+            None => self.not_leader(),
+            Some(Err(Refusal::ClocksDiffer)) => Error::invalid(format!(
+                "cannot set the time: your clock shows {} and the leader's {}; correct the wrong clock first",
+                Utc::from_ms(admin_ms),
+                Utc::from_ms(now.wall_ms)
+            )),
+            Some(Err(Refusal::Direction)) => Error::invalid(match change {
+                TimeChange::Confirm => "cannot confirm the time: the log's time is ahead; use `time repair`",
+                TimeChange::Repair => "cannot repair the time: the log's time is not ahead; use `time confirm`",
+            }),
+        };
+        let _gone = answer.send(Err(refusal));
+    }
+
+    /// Compares the clocks and the members, if the last check was long enough ago.
+    pub(super) fn check(&mut self, now: Duration) -> Result<(), StopReason> {
+        if self.monitor.checked_at.is_some_and(|at| now < at + CHECK_INTERVAL_MIN) {
+            return Ok(());
+        }
+        self.monitor.checked_at = Some(now);
+        if !self.executes() {
+            self.load_time()?;
+        }
+        self.compare_clocks(now);
+        let reading = self.reading();
+        if self.executes() && self.monitor.time.confirm_by_quorum(reading) {
+            tracing::info!(group = self.parts.name, "the members' clocks have confirmed the time");
+            self.monitor.record_due = now;
+        }
+        self.publish_time();
+        let raft = &self.parts.raft;
+        let lacking = Some(raft.committed_floor()).filter(|floor| *floor > raft.last());
+        let committed = self.parts.position.index().max(lacking.unwrap_or_default().index);
+        self.monitor.peers.sample(committed, now, |member| raft.members().contains(member));
+        self.publish_problems(now);
+        Ok(())
+    }
+
+    fn publish_problems(&mut self, now: Duration) {
+        let (status, name) = (self.status(), self.parts.name);
+        let problems = status.problems(name);
+        if self.parts.raft.leader().is_some() || !self.parts.raft.members().is_voter(status.id) {
+            self.monitor.led_at = now;
+        }
+        let health = status.group.members.iter().zip(&status.health).map(|(member, state)| (member.id, state.health));
+        let conditions = Conditions {
+            leaderless: now >= self.monitor.led_at + LEADERLESS_MAX,
+            time: Some(status.time_state).filter(|state| *state != TimeState::Confirmed),
+            unhealthy: health.filter(|(_, health)| *health != Health::Healthy).collect(),
+        };
+        let count = |kind| conditions.unhealthy.iter().filter(|(_, health)| *health == kind).count() as f64;
+        let metrics = &self.parts.metrics;
+        metrics.unreachable.set(count(Health::Unreachable));
+        metrics.lagging.set(count(Health::Lagging));
+        metrics.has_leader.set(u8::from(self.parts.raft.leader().is_some()));
+        metrics.time_confirmed.set(u8::from(conditions.time.is_none()));
+        metrics.clock_offset.set((status.clock_ms as f64 - status.time.now_ms as f64) / 1000.0);
+        let (logged, at) = &self.monitor.logged;
+        // Members that start together are briefly unreachable, so only the time is logged from the first moment.
+        let is_news = conditions.time != logged.time || conditions != *logged && now >= *at + CHECK_INTERVAL_MAX;
+        let is_fine = conditions == Conditions::default();
+        if is_news || !is_fine && now >= *at + REMINDER_INTERVAL {
+            let obstacles = problems.obstacles.iter().filter(|_| conditions.leaderless);
+            obstacles.chain(&problems.warnings).for_each(|problem| tracing::warn!(group = name, "{problem}"));
+            if is_fine {
+                tracing::info!(group = name, "all members are healthy and the time is confirmed");
+            }
+            self.monitor.logged = (conditions, now);
+        }
+        self.parts.standing.set_problems(problems);
+    }
+
+    /// Returns the health of a member.
+    pub(super) fn health(&self, member: MemberId, now: Duration) -> Health {
+        match member == self.parts.raft.id() {
+            true => self.monitor.peers.health_at(self.parts.position.index(), now),
+            false => self.monitor.peers.health(member, self.parts.raft.matched(member), now),
+        }
+    }
+
+    /// Returns the group's health and time as this member sees them.
+    pub fn status(&self) -> GroupStatus {
+        let (raft, peers, group) = (&self.parts.raft, &self.monitor.peers, self.describe());
+        let (now, reading) = (self.parts.clock.boot(), self.reading());
+        let time = self.monitor.time.time(reading);
+        let health = |id| {
+            let (applied, clock) = match id == raft.id() {
+                true => (Some(group.applied), Some(reading.offset_of(reading.wall_ms))),
+                false => (peers.report(id, now).map(|(_, applied)| applied.0), peers.clock(id, now)),
+            };
+            MemberHealth {
+                health: self.health(id, now),
+                failure: peers.failure(id).map(str::to_owned),
+                applied,
+                clock_ahead_ms: clock.map(|clock| clock.saturating_sub(reading.offset_of(time.now_ms))),
+            }
+        };
+        GroupStatus {
+            id: raft.id(),
+            report: Report { term: raft.term(), last: raft.last(), applied: self.parts.position.last },
+            floor: raft.committed_floor(),
+            health: group.members.iter().map(|member| health(member.id)).collect(),
+            clock_ms: reading.wall_ms,
+            time,
+            time_state: match self.monitor.time.state(reading) {
+                TimeState::Unconfirmed if !E::EXPIRES_DATA => TimeState::Confirmed,
+                state => state,
+            },
+            group,
+        }
+    }
+}

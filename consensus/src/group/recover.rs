@@ -1,0 +1,29 @@
+//! Disaster recovery: makes a stopped member the only voter of its group, with the entries that it has.
+
+use ozone_common::env::Env;
+
+use super::marks::Marks;
+use super::snapshots::Folders;
+use super::{GroupConfig, StopReason};
+use crate::core::{Entry, EntryId, HardState, Membership, Payload};
+use crate::log_store::{Identity, LogStore};
+
+/// Appends a membership that contains only this member to its log. Returns the last entry before that.
+pub(crate) fn make_sole_voter(config: &GroupConfig, env: &Env) -> Result<EntryId, StopReason> {
+    let folders = Folders::new(env.disk.clone(), config.folder.clone());
+    let _lock = folders.prepare()?;
+    let identity = Identity { group: config.group, member: config.member };
+    let mut log = LogStore::open(env.disk.clone(), env.rng.clone(), &folders.log(), identity, config.limits.log)?;
+    let failed =
+        |source| StopReason::Disk { attempted: "reset the commit marks in", path: config.folder.clone(), source };
+    let marks = Marks::read(&*env.disk, &config.folder).map_err(failed)?;
+    let last = log.last();
+    let term = log.hard_state().term.max(last.term).max(marks.highest().term).next();
+    let entry = Entry {
+        id: EntryId { term, index: last.index.next() },
+        payload: Payload::Members(Membership::single(config.member)),
+    };
+    log.append(Some(HardState { term, vote: Some(config.member) }), &[entry])?;
+    Marks::default().write(&*env.disk, &config.folder).map_err(failed)?;
+    Ok(last)
+}

@@ -1,0 +1,130 @@
+//! A member's view of its group's health and time, and how it is put into words for admins.
+
+use ozone_common::time::Utc;
+
+use super::health::Health;
+use super::time::{GroupTime, TimeState};
+use crate::call::{GroupMembers, GroupState};
+use crate::core::{EntryId, MemberId, Report};
+
+/// A group as one of its members sees it. It needs no quorum.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct GroupStatus {
+    /// The member that answers.
+    pub id: MemberId,
+    /// The membership and the leader.
+    pub group: GroupMembers,
+    /// The answering member's log.
+    pub report: Report,
+    /// The latest entry that another member is known to have committed.
+    pub floor: EntryId,
+    /// The health of each member, in the order of `group.members`.
+    pub health: Vec<MemberHealth>,
+    /// The answering member's wall clock, in UTC milliseconds.
+    pub clock_ms: u64,
+    /// The group's time.
+    pub time: GroupTime,
+    /// How that time relates to the clocks.
+    pub time_state: TimeState,
+}
+
+/// The health of one member.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MemberHealth {
+    /// Whether it takes part.
+    pub health: Health,
+    /// Why the last request to it failed.
+    pub failure: Option<String>,
+    /// The index that it last reported as applied.
+    pub applied: Option<u64>,
+    /// How far its clock is ahead of the group's date, in milliseconds.
+    pub clock_ahead_ms: Option<i64>,
+}
+
+/// Sentences about a member and its group, each with the cause and the next step.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Problems {
+    /// Why this member cannot serve.
+    pub obstacles: Vec<String>,
+    /// What needs an admin's attention although this member serves.
+    pub warnings: Vec<String>,
+}
+
+impl Problems {
+    /// Returns why a member in this state is not ready; nothing if it is.
+    pub fn reasons(self, state: GroupState) -> Vec<String> {
+        // These sentences may be a second old, and a leader is ready at once.
+        let details = self.obstacles.into_iter().filter(|_| !state.leader);
+        state.obstacle().map(str::to_owned).into_iter().chain(details).collect()
+    }
+}
+
+impl GroupStatus {
+    /// Returns what is wrong. `role` is the group's name in commands, such as `om`.
+    pub fn problems(&self, role: &str) -> Problems {
+        let mut problems = Problems::default();
+        problems.obstacles.extend(self.leader_problem(role));
+        for (member, state) in self.group.members.iter().zip(&self.health) {
+            let name = member.address.clone().unwrap_or_else(|| format!("{:016x}", member.id.0));
+            let applied = state.applied.map_or_else(String::new, |index| format!(" at entry {index}"));
+            let text = match state.health {
+                Health::Healthy => continue,
+                Health::Lagging => format!("member {name} is lagging{applied}; it catches up while there is a leader"),
+                Health::Unreachable => {
+                    format!("member {name} is unreachable: {}", state.failure.as_deref().unwrap_or("no response"))
+                }
+            };
+            if member.id == self.id { &mut problems.obstacles } else { &mut problems.warnings }.push(text);
+        }
+        problems.warnings.extend(self.time_problem(role));
+        problems
+    }
+
+    /// Explains why the group has no leader, if it has none.
+    pub fn leader_problem(&self, role: &str) -> Option<String> {
+        if self.group.members.iter().any(|member| member.leader) {
+            return None;
+        }
+        let voters = self.group.members.iter().zip(&self.health).filter(|(member, _)| member.voter);
+        let total = voters.clone().count();
+        let reachable = voters.filter(|(_, state)| state.health != Health::Unreachable).count();
+        let recover = format!("run `ozone {role} --recover` on the member with the most entries");
+        Some(if reachable <= total / 2 {
+            format!(
+                "the {role} group has no quorum: {reachable} of {total} voters are reachable and {} are needed; start \
+                 the others, or if their data is lost, {recover}",
+                total / 2 + 1
+            )
+        } else if self.report.last < self.floor {
+            format!(
+                "the {role} group has no leader, and this member's log ends at {} although entry {} was committed; \
+                 start a member that has that entry, or if none has it, {recover}",
+                self.report.last, self.floor
+            )
+        } else {
+            format!("the {role} group has no leader; an election is pending")
+        })
+    }
+
+    /// Explains what is wrong with the time, if anything is.
+    pub fn time_problem(&self, role: &str) -> Option<String> {
+        let [clock, date, expiry] = [self.clock_ms, self.time.now_ms, self.time.expiry_ms].map(Utc::from_ms);
+        match self.time_state {
+            TimeState::Confirmed => None,
+            TimeState::Unconfirmed => Some(format!(
+                "the clock shows {clock}, but after a long stop or a clock jump the time is confirmed only up to \
+                 {expiry}; later expiry and object-lock release are paused; correct the clocks, or if they are right, \
+                 run `ozone admin {role} time confirm`"
+            )),
+            TimeState::LogAhead => Some(format!(
+                "the log's time, {date}, is ahead of the clock, {clock}, and new data gets the log's time; correct \
+                 the clocks, or if they are right, run `ozone admin {role} time repair`"
+            )),
+            TimeState::ClockIgnored => Some(format!(
+                "this member's clock shows {clock} and is ignored, because the group's time is {date}; correct the \
+                 clock, or if it is right, run `ozone admin {role} time {}`",
+                if self.clock_ms > self.time.expiry_ms { "confirm" } else { "repair" }
+            )),
+        }
+    }
+}

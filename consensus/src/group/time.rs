@@ -1,0 +1,319 @@
+//! The group's time, which one wrong clock cannot move. Pure: the caller supplies all clock readings.
+//!
+//! | time | source | used for |
+//! | --- | --- | --- |
+//! | estimate | the median of the voters' clocks; monotonic time if nothing supports a jump of the only clock | |
+//! | confirmed | advances with monotonic time; jumps only when it is confirmed; is stored in the log | |
+//! | date | the later of both | timestamps, grants, tokens |
+//! | expiry time | the earlier of both | deleting by age, releasing object locks |
+//!
+//! An object is therefore never dated too early and never expires too early. All times are kept as offsets from the
+//! member's boot clock, in milliseconds.
+
+use ozone_common::env::Clock;
+use ozone_kvstore::{Batch, Error, Read, Result};
+use prost::Message;
+
+use super::position::TABLE;
+use crate::core::MemberId;
+
+const KEY: &[u8] = b"time";
+
+/// Two clocks that differ by at most this many milliseconds agree.
+pub(super) const AGREE_MS: u64 = 5_000;
+/// A difference up to this size, such as the duration of a reboot, needs no confirmation.
+const GAP_MAX_MS: u64 = 15 * 60_000;
+/// A difference up to [`GAP_MAX_MS`] shrinks by one millisecond in this many.
+const SLEW_DIVISOR: u64 = 100;
+/// A quorum of several clocks confirms a gap up to this size, once they have agreed for [`QUORUM_WAIT_MS`].
+const QUORUM_GAP_MAX_MS: u64 = 7 * 24 * 3_600_000;
+const QUORUM_WAIT_MS: u64 = 3_600_000;
+/// How far an admin's clock may be from the time that the admin confirms.
+const ADMIN_SKEW_MAX_MS: u64 = 60_000;
+
+/// The wall clock and the boot clock of a member at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reading {
+    pub wall_ms: u64,
+    pub boot_ms: u64,
+}
+
+impl Reading {
+    pub fn of(clock: &dyn Clock) -> Self {
+        Self { wall_ms: clock.now_ms(), boot_ms: clock.boot().as_millis() as u64 }
+    }
+
+    /// Returns the offset of a clock that shows `time_ms` at this moment.
+    pub fn offset_of(self, time_ms: u64) -> i64 {
+        (time_ms as i64).saturating_sub_unsigned(self.boot_ms)
+    }
+
+    fn time_at(self, offset: i64) -> u64 {
+        self.boot_ms.saturating_add_signed(offset)
+    }
+
+    /// Returns the time of the clock with this offset; the wall clock's if both agree.
+    pub fn prefer_wall(self, offset: i64) -> u64 {
+        let time_ms = self.time_at(offset);
+        if time_ms.abs_diff(self.wall_ms) <= AGREE_MS { self.wall_ms } else { time_ms }
+    }
+}
+
+/// The times that a role works with, in UTC milliseconds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct GroupTime {
+    /// The date that a command gets now.
+    pub now_ms: u64,
+    /// The time by which data expires and locks end. It is never later than `now_ms`.
+    pub expiry_ms: u64,
+    /// The latest date that any command has had. If it is after `now_ms`, rows may contain times in the future.
+    pub latest_ms: u64,
+}
+
+impl GroupTime {
+    /// Returns the times of a group that has only ever had a right clock.
+    pub const fn at(now_ms: u64) -> Self {
+        Self { now_ms, expiry_ms: now_ms, latest_ms: now_ms }
+    }
+}
+
+/// How the group's time relates to the clocks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TimeState {
+    /// The clocks and the log agree.
+    Confirmed,
+    /// The clocks are ahead of the confirmed time, after a long stop or a jump.
+    Unconfirmed,
+    /// The log's time is ahead of the clocks.
+    LogAhead,
+    /// This member's clock differs from the group's time and is not used.
+    ClockIgnored,
+}
+
+impl TimeState {
+    /// Returns the name that admins see.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Confirmed => "CONFIRMED",
+            Self::Unconfirmed => "UNCONFIRMED",
+            Self::LogAhead => "LOG_AHEAD",
+            Self::ClockIgnored => "CLOCK_IGNORED",
+        }
+    }
+}
+
+/// An admin's statement about the time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TimeChange {
+    /// The clocks are right, and the confirmed time moves forward to them.
+    Confirm,
+    /// The clocks are right, and the log's time moves back to them.
+    Repair,
+}
+
+/// Why a [`TimeChange`] is refused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Refusal {
+    /// The admin's clock agrees neither with the group's estimate nor with the leader's clock.
+    ClocksDiffer,
+    /// The change would move the time in the other direction.
+    Direction,
+}
+
+/// The row `time` of the table `raft`.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct TimeRow {
+    #[prost(uint64, tag = "1")]
+    confirmed_ms: u64,
+    /// Changes whenever the confirmed time is set instead of advancing. Starts at 1.
+    #[prost(uint64, tag = "2")]
+    epoch: u64,
+    /// The leader that wrote the row.
+    #[prost(fixed64, tag = "3")]
+    member: u64,
+    /// That leader's boot clock.
+    #[prost(uint64, tag = "4")]
+    boot_ms: u64,
+    #[prost(uint64, tag = "5")]
+    latest_ms: u64,
+}
+
+impl TimeRow {
+    pub fn read(store: &dyn Read) -> Result<Option<Self>> {
+        let corrupt = |error: prost::DecodeError| Error::Corrupt {
+            attempted: "read the group's time".into(),
+            detail: error.to_string(),
+        };
+        store.get(TABLE, KEY)?.map(|bytes| Self::decode(bytes).map_err(corrupt)).transpose()
+    }
+
+    pub fn write(&self, batch: &mut Batch) {
+        batch.put(TABLE, KEY, self.encode_to_vec());
+    }
+}
+
+/// The clocks that a member knows besides its own, as offsets from its boot clock.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OtherClocks<'a> {
+    /// The clocks of the other voters that have reported recently.
+    pub voters: &'a [i64],
+    /// How many voters make a quorum.
+    pub quorum: usize,
+    /// A clock outside the group, which can support a jump of the only voter's clock.
+    pub witness: Option<i64>,
+}
+
+/// One member's view of the group's time.
+#[derive(Debug)]
+pub(super) struct Timekeeper {
+    member: MemberId,
+    estimate: i64,
+    /// Unknown until the log contains a time or this member leads.
+    confirmed: Option<i64>,
+    /// The epoch of the row that `confirmed` continues; 0 if there is no row.
+    epoch: u64,
+    latest_ms: u64,
+    slewed_at_ms: u64,
+    /// Since when a quorum of clocks has agreed with the estimate, and the estimate at that time.
+    agreed: Option<(u64, i64)>,
+}
+
+impl Timekeeper {
+    pub fn new(member: MemberId, now: Reading) -> Self {
+        let estimate = now.offset_of(now.wall_ms);
+        Self { member, estimate, confirmed: None, epoch: 0, latest_ms: 0, slewed_at_ms: now.boot_ms, agreed: None }
+    }
+
+    /// Takes the time from the applied state: its row, if it has one, and the date of its last command.
+    pub fn load(&mut self, row: Option<&TimeRow>, last_stamp_ms: u64, now: Reading) {
+        self.latest_ms = self.latest_ms.max(last_stamp_ms).max(row.map_or(0, |row| row.latest_ms));
+        let (epoch, confirmed_ms) = match row {
+            // On the machine that wrote the row, at least as much time has passed as its boot clock has advanced.
+            Some(row) if row.member == self.member.0 => {
+                let elapsed_ms = now.boot_ms.saturating_sub(row.boot_ms);
+                (row.epoch, row.confirmed_ms.saturating_add(elapsed_ms).min(now.wall_ms.max(row.confirmed_ms)))
+            }
+            Some(row) => (row.epoch, row.confirmed_ms),
+            None if last_stamp_ms == 0 => return,
+            None => (0, last_stamp_ms),
+        };
+        let stored = Some(now.offset_of(confirmed_ms));
+        self.confirmed = if epoch == self.epoch { self.confirmed.max(stored) } else { stored };
+        self.epoch = epoch;
+    }
+
+    /// Accepts the short gap that an election or a restart leaves.
+    pub fn start_leading(&mut self) {
+        let keep = |confirmed: &i64| *confirmed > self.estimate || confirmed.abs_diff(self.estimate) > GAP_MAX_MS;
+        self.confirmed = Some(self.confirmed.filter(keep).unwrap_or(self.estimate));
+        self.epoch = self.epoch.max(1);
+    }
+
+    /// Compares the clocks.
+    pub fn update(&mut self, now: Reading, others: OtherClocks<'_>) {
+        let own = now.offset_of(now.wall_ms);
+        let step = now.boot_ms.saturating_sub(self.slewed_at_ms) / SLEW_DIVISOR;
+        self.slewed_at_ms += step * SLEW_DIVISOR;
+        let mut clocks = [others.voters, &[own]].concat();
+        if others.voters.is_empty() {
+            let distance = |offset: i64| self.confirmed.map_or(u64::MAX, |confirmed| confirmed.abs_diff(offset));
+            let came_back = distance(own) <= GAP_MAX_MS && distance(own) < distance(self.estimate);
+            let witnessed = others.witness.is_some_and(|witness| witness.abs_diff(own) <= AGREE_MS);
+            self.estimate = if came_back || witnessed { own } else { slew(self.estimate, own, step) };
+        } else {
+            // Monotonic time breaks the tie between an even number of clocks.
+            let mut votes = clocks.clone();
+            votes.extend(clocks.len().is_multiple_of(2).then_some(self.estimate));
+            votes.sort_unstable();
+            self.estimate = votes[votes.len() / 2];
+        }
+        self.confirmed = self.confirmed.map(|confirmed| slew(confirmed, self.estimate, step));
+        clocks.retain(|clock| clock.abs_diff(self.estimate) <= AGREE_MS);
+        let lasting = self.agreed.filter(|(_, then)| then.abs_diff(self.estimate) <= GAP_MAX_MS);
+        let has_quorum = clocks.len() >= others.quorum.max(2);
+        self.agreed = has_quorum.then(|| lasting.unwrap_or((now.boot_ms, self.estimate)));
+    }
+
+    /// Confirms a moderate gap on which a quorum of clocks has agreed for long enough. Returns whether it did.
+    pub fn confirm_by_quorum(&mut self, now: Reading) -> bool {
+        let gap_ms = self.estimate.saturating_sub(self.confirmed()).max(0) as u64;
+        let is_settled = self.agreed.is_some_and(|(since_ms, _)| now.boot_ms >= since_ms + QUORUM_WAIT_MS);
+        let confirms = is_settled && gap_ms > GAP_MAX_MS && gap_ms <= QUORUM_GAP_MAX_MS;
+        if confirms {
+            self.set(self.estimate);
+        }
+        confirms
+    }
+
+    /// Sets the confirmed time to the clock that agrees with the admin's, which shows `admin_ms`.
+    pub fn change(&mut self, change: TimeChange, admin_ms: u64, now: Reading) -> std::result::Result<(), Refusal> {
+        let agrees = |offset: &i64| offset.abs_diff(now.offset_of(admin_ms)) <= ADMIN_SKEW_MAX_MS;
+        let clocks = [self.estimate, now.offset_of(now.wall_ms)];
+        let target = clocks.into_iter().find(agrees).ok_or(Refusal::ClocksDiffer)?;
+        let is_forward = target > self.confirmed();
+        if target.abs_diff(self.confirmed()) > ADMIN_SKEW_MAX_MS && is_forward != (change == TimeChange::Confirm) {
+            return Err(Refusal::Direction);
+        }
+        self.set(target);
+        Ok(())
+    }
+
+    fn set(&mut self, offset: i64) {
+        (self.estimate, self.confirmed) = (offset, Some(offset));
+        self.epoch += 1;
+    }
+
+    fn confirmed(&self) -> i64 {
+        self.confirmed.unwrap_or(self.estimate)
+    }
+
+    /// Returns the group's times.
+    pub fn time(&self, now: Reading) -> GroupTime {
+        let now_ms = now.prefer_wall(self.estimate.max(self.confirmed()));
+        let expiry_ms = now_ms.min(now.prefer_wall(self.estimate)).min(now.time_at(self.confirmed()) + AGREE_MS);
+        GroupTime { now_ms, expiry_ms, latest_ms: self.latest_ms }
+    }
+
+    /// Returns the times for a command that follows one dated `previous_ms`. Only a correction moves the date back.
+    pub fn stamp(&mut self, now: Reading, previous_ms: u64) -> GroupTime {
+        let mut time = self.time(now);
+        if previous_ms <= time.now_ms + 2 * AGREE_MS {
+            time.now_ms = time.now_ms.max(previous_ms);
+        }
+        self.latest_ms = self.latest_ms.max(time.now_ms);
+        time
+    }
+
+    /// Returns how the time relates to the clocks.
+    pub fn state(&self, now: Reading) -> TimeState {
+        let ahead_ms = self.confirmed().saturating_sub(self.estimate);
+        if self.estimate.abs_diff(now.offset_of(now.wall_ms)) > ADMIN_SKEW_MAX_MS {
+            TimeState::ClockIgnored
+        } else if ahead_ms > ADMIN_SKEW_MAX_MS as i64 {
+            TimeState::LogAhead
+        } else if ahead_ms < -(GAP_MAX_MS as i64) {
+            TimeState::Unconfirmed
+        } else {
+            TimeState::Confirmed
+        }
+    }
+
+    /// Returns the row that a leader writes.
+    pub fn row(&self, now: Reading) -> TimeRow {
+        TimeRow {
+            confirmed_ms: now.time_at(self.confirmed()),
+            epoch: self.epoch,
+            member: self.member.0,
+            boot_ms: now.boot_ms,
+            latest_ms: self.latest_ms,
+        }
+    }
+}
+
+/// Moves `offset` towards `target` by at most `step`, unless they are too far apart.
+fn slew(offset: i64, target: i64, step: u64) -> i64 {
+    match offset.abs_diff(target) <= GAP_MAX_MS {
+        true => target.clamp(offset.saturating_sub_unsigned(step), offset.saturating_add_unsigned(step)),
+        false => offset,
+    }
+}

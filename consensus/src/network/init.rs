@@ -1,0 +1,318 @@
+//! `--init` and `--recover`: the two ways to create a group, and the checks that keep them from creating a second one.
+//!
+//! A member with an empty folder cannot tell a new cluster from a lost disk while other members are unreachable. So
+//! `--init` only permits a member to found the group. At its start, the member founds the group once every configured
+//! member has answered that it has none, and joins otherwise. If several members have the permission, the one with the
+//! lowest address founds the group. Members answer from a temporary server until they belong to a group.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use ozone_common::env::Env;
+use ozone_common::id::ClientId;
+use ozone_common::peer::ClusterSecret;
+use ozone_common::{Error, ErrorCode, Result};
+use ozone_proto::consensus::v1::members_server::{Members, MembersServer};
+use ozone_proto::consensus::v1::{
+    FetchSnapshotRequest, Greeting, Group as Description, MessageBatch, SnapshotPiece, Unfounded,
+};
+use ozone_proto::convert::required;
+use ozone_rpc::session::hello::{Doorkeeper, answer};
+use ozone_rpc::status::to_status;
+use ozone_rpc::{channel, listener};
+use tokio::net::TcpListener;
+use tokio::time::Instant;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::AbortOnDropHandle;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::join::{self, FIND_TIMEOUT, PAUSE};
+use super::member::MemberConfig;
+use super::peers::Me;
+use crate::core::MemberId;
+use crate::group::recover::make_sole_voter;
+use crate::identity;
+
+/// How long one member may take to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a member that waits logs the reason.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What is known about one configured member.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Answer {
+    /// It belongs to the group that this member founded, which has a leader elsewhere or not.
+    InGroup { founder: MemberId, has_leader: bool },
+    /// It has no group, and may found one. The address is the one that it calls its own.
+    Candidate(String),
+    /// It has no group and waits to join one, or it is the asking member.
+    Empty,
+    /// It did not answer, for this reason.
+    Unreachable(String),
+}
+
+/// What a member with an empty folder does.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Decision {
+    /// It founds the group.
+    Found,
+    /// It joins the group of this founder.
+    Join(MemberId),
+    /// It asks again, for this reason.
+    Wait(String),
+}
+
+/// Decides from the answers of all other configured members whether the member at `own` founds the group.
+fn decide(own: &str, may_found: bool, answers: &[(String, Answer)]) -> Decision {
+    let leader = answers.iter().find_map(|(_, answer)| match answer {
+        Answer::InGroup { founder, has_leader: true } => Some(*founder),
+        _ => None,
+    });
+    if let Some(founder) = leader {
+        return Decision::Join(founder);
+    }
+    let obstacle = |(address, answer): &(String, Answer)| match answer {
+        Answer::InGroup { .. } => Some(format!("{address} belongs to a group that has no leader")),
+        Answer::Candidate(other) if !may_found || other.as_str() <= own => {
+            Some(format!("{address} is to found the group"))
+        }
+        Answer::Unreachable(failure) => Some(format!("{address} is unreachable ({failure})")),
+        Answer::Candidate(_) | Answer::Empty => None,
+    };
+    let obstacles: Vec<String> = answers.iter().filter_map(obstacle).collect();
+    match (obstacles.is_empty(), may_found) {
+        (true, true) => Decision::Found,
+        (true, false) => Decision::Wait("no member was initialized with --init".to_owned()),
+        (false, _) => Decision::Wait(obstacles.join(", ")),
+    }
+}
+
+/// Asks all configured members at once. Fails if one refuses this member's credentials.
+async fn survey(me: &Me, seeds: &[String]) -> Result<Vec<(String, Answer)>> {
+    let mut requests = Vec::new();
+    for seed in seeds.iter().filter(|seed| **seed != me.address) {
+        requests.push(ask(me, seed));
+    }
+    join_all(requests).await.into_iter().collect()
+}
+
+async fn ask(me: &Me, address: &str) -> Result<(String, Answer)> {
+    let late = |_| Err(Error::new(ErrorCode::DeadlineExceeded, "no response in time"));
+    let answer = match tokio::time::timeout(ANSWER_TIMEOUT, join::describe(me, address)).await.unwrap_or_else(late) {
+        Ok(reply) => classify(me, &reply),
+        Err(error) if error.code == ErrorCode::Unauthenticated => return Err(error.context(address)),
+        Err(error) => Answer::Unreachable(error.message),
+    };
+    Ok((address.to_owned(), answer))
+}
+
+fn classify(me: &Me, reply: &Description) -> Answer {
+    let other = reply.answer.as_ref().filter(|answer| answer.member != me.member.as_bytes()[..]);
+    match (reply.unfounded, other) {
+        (None, _) => Answer::InGroup { founder: MemberId(reply.founder), has_leader: join::has_leader(me, reply) },
+        (Some(Unfounded { may_found: true }), Some(other)) => Answer::Candidate(other.address.clone()),
+        (Some(_), _) => Answer::Empty,
+    }
+}
+
+/// Asks the configured members until this member can found the group or join it. Returns the founder if it joins.
+///
+/// A member that may found the group waits without limit. Any other gives up after a minute without such a member.
+pub(super) async fn negotiate(
+    me: &Me,
+    config: &MemberConfig,
+    may_found: bool,
+    listener: Option<&TcpListener>,
+) -> Result<Option<MemberId>> {
+    let (mut deadline, mut remind_at) = (Instant::now() + FIND_TIMEOUT, Instant::now() + ANSWER_TIMEOUT);
+    let (mut server, mut is_founding) = (None, may_found);
+    let founder = loop {
+        if let Some(listener) = listener.filter(|_| is_founding && server.is_none()) {
+            server = Some(TemporaryServer::start(me, may_found, listener)?);
+        }
+        let answers = survey(me, &config.members).await?;
+        let reason = match decide(&me.address, may_found, &answers) {
+            Decision::Wait(reason) => reason,
+            Decision::Found => break None,
+            Decision::Join(founder) => break Some(founder),
+        };
+        is_founding = may_found || answers.iter().any(|(_, answer)| matches!(answer, Answer::Candidate(_)));
+        let name = config.name;
+        let text = format!(
+            "cannot found or join the {name} group: {reason}; start all members in `{name}.members`; if a majority \
+             of an existing group has lost its data, run `ozone {name} --recover` on a member that has it"
+        );
+        let now = Instant::now();
+        if is_founding {
+            deadline = now + FIND_TIMEOUT;
+        } else if now >= deadline || answers.is_empty() {
+            return Err(Error::new(ErrorCode::Unavailable, text));
+        }
+        if now >= remind_at {
+            tracing::warn!("{text}");
+            remind_at = now + REMINDER_INTERVAL;
+        }
+        tokio::time::sleep(PAUSE).await;
+    };
+    if let Some(server) = server {
+        server.stop().await;
+    }
+    Ok(founder)
+}
+
+/// Initializes a member's folder and returns a sentence that tells the admin what happens next.
+///
+/// A folder that belongs to a member is not changed. A group is founded at once only if no other member is configured,
+/// or with `force` if no reachable member has a group.
+///
+/// # Errors
+/// The folder belongs to another cluster or role, a member refuses the cluster secret, or the disk fails.
+pub async fn init(config: &MemberConfig, secret: &ClusterSecret, env: &Env, force: bool) -> Result<String> {
+    let (folder, role) = (&config.folder, config.label());
+    if identity::load(env, folder, &role, secret.cluster)?.is_some() {
+        return Ok(format!("`{}` already belongs to an {role} and was not changed", folder.display()));
+    }
+    let answers = survey(&config.me(ClientId::random(&*env.rng), secret, env), &config.members).await?;
+    let existing = answers.iter().find(|(_, answer)| matches!(answer, Answer::InGroup { .. }));
+    if existing.is_none() && (force || answers.is_empty()) {
+        identity::found(env, folder, &role, secret.cluster)?;
+        return Ok(format!("founded a new {role} group in `{}`", folder.display()));
+    }
+    identity::permit_founding(env, folder, &role)?;
+    Ok(match existing {
+        Some((address, _)) => format!("{address} already has an {role} group; this member joins it when it starts"),
+        None => format!(
+            "initialized `{}`; start all members, the others with --bootstrap or after --init: they found the {role} \
+             group once all are running, or join it if one of them has it",
+            folder.display()
+        ),
+    })
+}
+
+/// Makes a stopped member the only voter of its group, and returns a sentence that tells the admin what to do next.
+///
+/// # Errors
+/// A configured member is running, the folder is empty or in use, or the log is corrupt.
+pub async fn recover(config: &MemberConfig, secret: &ClusterSecret, env: &Env) -> Result<String> {
+    let refuse = |why: String| Error::invalid(format!("cannot recover from `{}`: {why}", config.folder.display()));
+    let identity = identity::load(env, &config.folder, &config.label(), secret.cluster)?;
+    let identity = identity.ok_or_else(|| refuse("it is empty".to_owned()))?;
+    let answers = survey(&config.me(ClientId::random(&*env.rng), secret, env), &config.members).await?;
+    if let Some((address, _)) = answers.iter().find(|(_, answer)| matches!(answer, Answer::InGroup { .. })) {
+        return Err(refuse(format!("the member at {address} is running; stop all members of the group first")));
+    }
+    let last = make_sole_voter(&config.group(secret.cluster, &identity), env)?;
+    identity::save(
+        env,
+        &config.folder,
+        &config.label(),
+        secret.cluster,
+        &identity::Identity { joining: false, ..identity },
+    )?;
+    Ok(format!(
+        "this member is now the only voter, with the entries up to {last}; start it, then move the other members' \
+         folders away and start them with --bootstrap"
+    ))
+}
+
+/// Answers on the role's port that this member has no group.
+struct TemporaryServer {
+    stop: DropGuard,
+    task: AbortOnDropHandle<Result<()>>,
+}
+
+impl TemporaryServer {
+    fn start(me: &Me, may_found: bool, listener: &TcpListener) -> Result<Self> {
+        use std::os::fd::AsFd;
+        let shared = listener.as_fd().try_clone_to_owned().and_then(|fd| TcpListener::from_std(fd.into()));
+        let shared = shared.map_err(|error| Error::internal(format!("listen at {}: {error}", me.address)))?;
+        let door = Arc::new(Doorkeeper::new(me.service, me.secret.clone(), false));
+        let router = channel::server().add_service(MembersServer::new(NoGroup { me: me.clone(), door, may_found }));
+        let stop = CancellationToken::new();
+        let task = AbortOnDropHandle::new(tokio::spawn(listener::serve(shared, router, stop.clone())));
+        Ok(Self { stop: stop.drop_guard(), task })
+    }
+
+    /// Stops accepting connections, so that later ones wait for the role's own server.
+    async fn stop(self) {
+        drop(self.stop);
+        if let Ok(Ok(Err(error))) = tokio::time::timeout(ANSWER_TIMEOUT, self.task).await {
+            tracing::warn!(%error, "the temporary server of a member without a group failed");
+        }
+    }
+}
+
+struct NoGroup {
+    me: Me,
+    door: Arc<Doorkeeper>,
+    may_found: bool,
+}
+
+impl NoGroup {
+    fn reply(&self, greeting: &Greeting) -> Result<Description> {
+        let Me { role, member, secret, service, env, .. } = &self.me;
+        let hello = required(greeting.hello.as_ref(), "greeting.hello")?;
+        self.door.check(hello, false, env.clock.now_ms())?;
+        let answer = self.me.signed(answer(hello, *member, *role, secret, service, env));
+        let unfounded = Some(Unfounded { may_found: self.may_found });
+        Ok(Description { answer: Some(answer), unfounded, ..Description::default() })
+    }
+}
+
+fn no_group<T>() -> Result<T, Status> {
+    Err(to_status(Error::new(ErrorCode::Unavailable, "this member does not belong to a group yet")))
+}
+
+#[tonic::async_trait]
+impl Members for NoGroup {
+    type TalkStream = ReceiverStream<Result<Greeting, Status>>;
+    type FetchSnapshotStream = ReceiverStream<Result<SnapshotPiece, Status>>;
+
+    async fn talk(&self, _: Request<Streaming<MessageBatch>>) -> Result<Response<Self::TalkStream>, Status> {
+        no_group()
+    }
+
+    async fn fetch_snapshot(
+        &self,
+        _: Request<FetchSnapshotRequest>,
+    ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
+        no_group()
+    }
+
+    async fn describe(&self, request: Request<Greeting>) -> Result<Response<Description>, Status> {
+        self.reply(request.get_ref()).map(Response::new).map_err(to_status)
+    }
+
+    async fn join(&self, _: Request<Greeting>) -> Result<Response<Description>, Status> {
+        no_group()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_is_founded_only_by_the_lowest_candidate_and_only_if_all_members_have_none() {
+        let group = |has_leader| Answer::InGroup { founder: MemberId(7), has_leader };
+        let candidate = |address: &str| Answer::Candidate(address.to_owned());
+        let kinds = [
+            group(true),
+            group(false),
+            candidate("a"),
+            candidate("c"),
+            Answer::Empty,
+            Answer::Unreachable("down".into()),
+        ];
+        for may_found in [true, false] {
+            for pair in kinds.iter().flat_map(|one| kinds.iter().map(move |other| [one.clone(), other.clone()])) {
+                let decision = decide("b", may_found, &pair.clone().map(|answer| ("x:1".to_owned(), answer)));
+                let yields = |answer: &Answer| [candidate("c"), Answer::Empty].contains(answer);
+                assert_eq!(decision == Decision::Found, may_found && pair.iter().all(yields), "{pair:?}");
+                assert_eq!(decision == Decision::Join(MemberId(7)), pair.contains(&group(true)), "{pair:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Requests a report from every other member twice a second, and keeps the commit marks on disk up to date.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures::future::join_all;
+use ozone_common::telemetry::RateLimit;
+use ozone_common::{Error, ErrorCode, Result};
+use ozone_proto::consensus::v1::Group as Description;
+use ozone_proto::consensus::v1::members_client::MembersClient;
+use ozone_rpc::status::from_status;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
+
+use super::codec::entry_id;
+use super::peers::{Me, client};
+use crate::core::{EntryId, MemberId, REPORT_WAIT, Report, Term};
+use crate::executor::Executor;
+use crate::group::marks::Marks;
+use crate::group::{Group, GroupStatus};
+
+/// The pause between two rounds of requests.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// The pause while elections wait for the first reports.
+const INTERVAL_AT_START: Duration = Duration::from_millis(100);
+/// A member that does not respond within this time is unreachable.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+type Connection = MembersClient<Channel>;
+
+/// The task's inputs.
+pub(super) struct Monitor<E: Executor> {
+    pub me: Me,
+    pub group: Group<E>,
+    /// The addresses in the settings.
+    pub seeds: Vec<String>,
+    pub folder: PathBuf,
+}
+
+impl<E: Executor> Monitor<E> {
+    /// Runs until `stopped` is cancelled.
+    pub async fn run(self, stopped: CancellationToken) {
+        let (started, mut connections) = (Instant::now(), BTreeMap::new());
+        let (mut saved, mut all_answered) = (Marks::default(), false);
+        loop {
+            let is_starting = !all_answered && started.elapsed() < REPORT_WAIT;
+            match stopped.run_until_cancelled(self.group.status()).await {
+                Some(Ok(status)) => {
+                    saved = self.save_marks(&status, saved).await;
+                    let round = self.poll(&status, &mut connections, !all_answered);
+                    all_answered = stopped.run_until_cancelled(round).await.unwrap_or(false);
+                }
+                Some(Err(error)) if error.code == ErrorCode::Overloaded => {}
+                // The member has ended, and has logged why.
+                Some(Err(_)) | None => return,
+            }
+            let pause = if is_starting { INTERVAL_AT_START } else { INTERVAL };
+            if stopped.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
+                return;
+            }
+        }
+    }
+
+    /// Writes the marks if they have changed. Returns the marks that are on disk.
+    async fn save_marks(&self, status: &GroupStatus, saved: Marks) -> Marks {
+        let marks = Marks { applied: status.report.applied, others: status.floor };
+        if marks == saved {
+            return saved;
+        }
+        let (disk, folder) = (self.me.env.disk.clone(), self.folder.clone());
+        let written = tokio::task::spawn_blocking(move || marks.write(&*disk, &folder)).await;
+        let Err(error) = written.unwrap_or_else(|error| Err(error.into())) else { return marks };
+        static WARNINGS: RateLimit = RateLimit::every_ms(60_000);
+        if let Some(held_back) = WARNINGS.pass() {
+            tracing::warn!(%error, held_back, folder = %self.folder.display(), "failed to write the commit marks");
+        }
+        saved
+    }
+
+    /// Asks all other members, also at the configured addresses if `search` is set. Returns whether all answered.
+    async fn poll(&self, status: &GroupStatus, connections: &mut BTreeMap<String, Connection>, search: bool) -> bool {
+        let others: Vec<_> = status.group.members.iter().filter(|member| member.id != status.id).collect();
+        let known = others.iter().filter_map(|member| member.address.as_ref());
+        let addresses: BTreeSet<&String> = known.chain(self.seeds.iter().filter(|_| search)).collect();
+        let mut before = std::mem::take(connections);
+        let requests = addresses.into_iter().filter(|address| **address != self.me.address).map(|address| {
+            let request = tokio::time::timeout(TIMEOUT, self.request(address, before.remove(address), status));
+            async move {
+                let late = |_| Err(Error::new(ErrorCode::DeadlineExceeded, "no response within a second"));
+                (address, request.await.unwrap_or_else(late))
+            }
+        });
+        let (mut answered, mut failures) = (BTreeSet::new(), BTreeMap::new());
+        for (address, outcome) in join_all(requests).await {
+            let failure = match outcome {
+                Ok((member, connection)) => {
+                    answered.insert(member);
+                    connections.insert(address.clone(), connection);
+                    format!("member {:016x} runs at its address", member.0)
+                }
+                Err(error) => error.message,
+            };
+            failures.insert(address, failure);
+        }
+        let silent: Vec<_> = others.iter().filter(|member| !answered.contains(&member.id)).collect();
+        for member in &silent {
+            let failure = member.address.as_ref().and_then(|address| failures.get(address));
+            self.group.peer_failed(member.id, failure.map_or("its address is not known", String::as_str));
+        }
+        silent.is_empty()
+    }
+
+    /// Requests one report and passes it to the member's thread.
+    async fn request(
+        &self,
+        address: &str,
+        connection: Option<Connection>,
+        status: &GroupStatus,
+    ) -> Result<(MemberId, Connection)> {
+        let mut connection = match connection {
+            Some(connection) => connection,
+            None => client(address).await?,
+        };
+        let greeting = self.me.greeting();
+        let reply = connection.describe(greeting.clone()).await.map_err(|status| from_status(&status))?.into_inner();
+        let member = self.me.check(&greeting, reply.answer.as_ref())?;
+        if reply.founder != status.group.founder.0 {
+            return Err(Error::invalid("the process at its address does not belong to this group"));
+        }
+        if status.group.members.iter().any(|known| known.id == member) {
+            self.group.peer_reported(member, report(&reply), reply.time.as_ref().map(|time| time.clock_ms));
+        }
+        Ok((member, connection))
+    }
+}
+
+/// Extracts the report from a member's response. An earlier release sends indexes without terms.
+fn report(reply: &Description) -> Report {
+    Report {
+        term: Term(reply.term),
+        last: reply.last_id.map_or(EntryId::new(0, reply.last), entry_id),
+        applied: reply.applied_id.map_or(EntryId::new(0, reply.applied), entry_id),
+    }
+}
