@@ -57,7 +57,7 @@ pub(crate) fn try_close(shared: &Arc<Shared>, replica: &Arc<Replica>) -> Look {
         if state.phase != (Phase::Closing { told: true }) || state.leaving != Leaving::No {
             return Look::Done;
         }
-        let silent = |grown_ms: u64| now.saturating_sub(grown_ms);
+        let silent = |grown_ms: u64| now.abs_diff(grown_ms);
         let written = state.writing.values().any(|open| {
             let open = open.state.lock();
             match open.writer {

@@ -141,7 +141,8 @@ impl Round {
             closed && replica.volume == volume.number && replica.id.get() > self.turn.done
         };
         let now_ms = shared.clock.now_ms();
-        let is_due = now_ms.saturating_sub(self.turn.begun_ms) >= self.interval_ms;
+        // A round that a wrong clock dated in the future must not put off the next one.
+        let is_due = now_ms.abs_diff(self.turn.begun_ms) >= self.interval_ms;
         let next = match shared.all().into_iter().find(is_next).filter(|next| !is_due || next.id.get() <= self.last) {
             Some(replica) => {
                 let (began, before) = (shared.clock.boot(), self.read);

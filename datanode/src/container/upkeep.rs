@@ -46,6 +46,11 @@ pub(crate) struct Upkeep {
     probed: Duration,
 }
 
+/// Returns whether a short deadline is still ahead. One that is more than an hour ahead came from a wrong clock.
+fn is_pending(deadline_ms: u64, now_ms: u64) -> bool {
+    deadline_ms > now_ms && deadline_ms - now_ms <= 3_600_000
+}
+
 impl Upkeep {
     pub(crate) fn new(shared: Arc<Shared>, volume: Arc<DiskVolume>) -> Self {
         // What a crash left to be given back.
@@ -130,7 +135,7 @@ impl Upkeep {
     fn take_away_discarded(&mut self) {
         let (shared, volume, now_ms) = (&self.shared, &self.volume, self.shared.clock.now_ms());
         self.discarded.retain(|(replica, from_ms)| {
-            if *from_ms > now_ms || volume.failure().is_some() {
+            if is_pending(*from_ms, now_ms) || volume.failure().is_some() {
                 return true;
             }
             let outcome = remove::take_away(shared, volume, replica);
@@ -140,7 +145,7 @@ impl Upkeep {
 
     fn give_back(&mut self) {
         let (shared, volume, now_ms) = (self.shared.clone(), self.volume.clone(), self.shared.clock.now_ms());
-        let is_retry = self.retry_ms.take_if(|retry_ms| *retry_ms <= now_ms).is_some();
+        let is_retry = self.retry_ms.take_if(|retry_ms| !is_pending(*retry_ms, now_ms)).is_some();
         if is_retry {
             self.sparse.append(&mut self.refused);
         }
@@ -167,7 +172,7 @@ impl Upkeep {
         if let Err(error) = punched {
             self.failed(&error);
         }
-        let is_due = |doomed: &mut Doomed| now_ms.saturating_sub(doomed.since_ms) >= LINGER_MS;
+        let is_due = |doomed: &mut Doomed| now_ms.abs_diff(doomed.since_ms) >= LINGER_MS;
         found.dead.extend(self.doomed.extract_if(.., is_due));
         self.doomed.extend(found.rewritten);
         // What went, or moved to another disk volume, took its segments along.

@@ -507,7 +507,7 @@ impl Shared {
                             result = Dispatched::Stopping;
                         }
                     }
-                    Err(error) if error.code == ErrorCode::SessionExpired => {
+                    Err(error) if error.code == ErrorCode::SessionExpired || self.is_misdated(state.client, &error) => {
                         if let Some(pending) = state.remove(reply.sequence) {
                             answered.push((Err(expired(error, &pending)), pending));
                         }
@@ -547,6 +547,12 @@ impl Shared {
             self.room.notify_waiters();
         }
         result
+    }
+
+    /// Returns whether a refusal may be due to a client id that was made while this machine's clock was ahead.
+    fn is_misdated(&self, client: ClientId, error: &Error) -> bool {
+        let latest_ms = self.env.clock.now_ms() + ozone_common::peer::PROOF_SKEW_MAX_MS;
+        error.code == ErrorCode::InvalidArgument && client.born_ms().is_some_and(|born_ms| born_ms > latest_ms)
     }
 
     /// Lets the current stream end; calls entered from now on wait for the next.

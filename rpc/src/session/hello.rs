@@ -228,8 +228,9 @@ struct SeenNonces {
 impl SeenNonces {
     fn insert(&mut self, nonce: [u8; NONCE_LENGTH], now_ms: u64) -> Result<(), Error> {
         // A proof may be made one skew in our future, and is good until one skew past that.
+        // An entry far in the future is from a clock that has been corrected, and must not block the others.
         while let Some((seen_ms, oldest)) = self.order.front()
-            && seen_ms + 2 * PROOF_SKEW_MAX_MS < now_ms
+            && seen_ms.abs_diff(now_ms) > 2 * PROOF_SKEW_MAX_MS
         {
             self.set.remove(oldest);
             self.order.pop_front();
@@ -304,5 +305,7 @@ mod tests {
         assert!(seen.insert([1; 16], 2 * PROOF_SKEW_MAX_MS).is_err());
         seen.insert([2; 16], 2 * PROOF_SKEW_MAX_MS + 1).unwrap();
         assert_eq!(seen.order.len(), 1);
+        seen.insert([3; 16], 0).unwrap();
+        assert_eq!(seen.order.len(), 1, "the clock went back");
     }
 }
