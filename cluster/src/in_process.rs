@@ -35,6 +35,43 @@ pub fn found_group(role: Role, settings: &Settings, secret: &ClusterSecret, env:
     made.map_err(|error| Error::role(role.to_string(), error.message))
 }
 
+/// Prepares a manager's empty folder without founding a second group. Returns a sentence for the admin.
+///
+/// # Errors
+/// A role that has no group, or [`Error::Role`] in the role's own words.
+pub async fn init_member(
+    role: Role,
+    settings: &Settings,
+    secret: &ClusterSecret,
+    env: &Env,
+    force: bool,
+) -> Result<String, Error> {
+    let made = match role {
+        Role::Om(_) => ozone_om::init_member(&settings.om, secret, env, force).await,
+        Role::Scm(_) => ozone_scm::init_member(&settings.scm, secret, env, force).await,
+        _ => Err(ozone_common::Error::invalid("it belongs to no group that could be founded")),
+    };
+    made.map_err(|error| Error::role(role.to_string(), error.message))
+}
+
+/// Makes a stopped manager the only voter of its group. Returns a sentence for the admin.
+///
+/// # Errors
+/// A role that has no group, or [`Error::Role`] in the role's own words.
+pub async fn recover_group(
+    role: Role,
+    settings: &Settings,
+    secret: &ClusterSecret,
+    env: &Env,
+) -> Result<String, Error> {
+    let made = match role {
+        Role::Om(_) => ozone_om::recover(&settings.om, secret, env).await,
+        Role::Scm(_) => ozone_scm::recover(&settings.scm, secret, env).await,
+        _ => Err(ozone_common::Error::invalid("it belongs to no group that could be recovered")),
+    };
+    made.map_err(|error| Error::role(role.to_string(), error.message))
+}
+
 /// Fills the key-space manager of these settings, which must not run, with many keys.
 ///
 /// # Errors

@@ -26,7 +26,7 @@ pub use env_file::Access;
 pub use error::Error;
 pub use health::{Health, ask};
 pub use home::Home;
-pub use in_process::{fill_om, found_group, start_role};
+pub use in_process::{fill_om, found_group, init_member, recover_group, start_role};
 pub use ozone_om::bulk::Fill;
 pub use permissions::keep_new_files_private;
 pub use prepare::new_secret;

@@ -21,4 +21,4 @@ mod service;
 pub mod tables;
 
 pub use config::Config;
-pub use server::{Handle, init, start};
+pub use server::{Handle, init, init_member, recover, start};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ozone_common::Error;
-use ozone_consensus::group::Group;
+use ozone_consensus::group::{Group, GroupTime, Problems};
 use ozone_consensus::network::administer;
 pub use ozone_consensus::{Call, GroupState};
 use ozone_kvstore::Store;
@@ -28,6 +28,16 @@ pub trait Log: Send + Sync + 'static {
     fn report_damage(&self, found: &str);
     /// How the group stands.
     fn state(&self) -> GroupState;
+    /// Returns the group's time, if the log keeps one.
+    fn time(&self) -> Option<GroupTime> {
+        None
+    }
+    /// Supplies the SCM's time as a second opinion on this member's clock.
+    fn witness_time(&self, _time_ms: u64) {}
+    /// Returns what is wrong with the group's members and time.
+    fn problems(&self) -> Problems {
+        Problems::default()
+    }
     /// Carries out what an admin asks of the group.
     fn administer(&self, command: GroupCommand) -> impl Future<Output = Result<GroupReply, Error>> + Send;
 }
@@ -50,6 +60,15 @@ impl Log for Group<Core> {
     }
     fn state(&self) -> GroupState {
         Group::state(self)
+    }
+    fn time(&self) -> Option<GroupTime> {
+        Some(Group::time(self))
+    }
+    fn witness_time(&self, time_ms: u64) {
+        Group::witness_time(self, time_ms);
+    }
+    fn problems(&self) -> Problems {
+        Group::problems(self)
     }
     async fn administer(&self, command: GroupCommand) -> Result<GroupReply, Error> {
         administer(self, command).await

@@ -10,7 +10,7 @@ use ozone_common::env::Env;
 use ozone_common::peer::{ClusterSecret, PeerRole};
 use ozone_common::telemetry::install_metrics;
 use ozone_consensus::identity;
-use ozone_consensus::network::{Member, MemberConfig, Service};
+use ozone_consensus::network::{self, Member, MemberConfig, Service};
 use ozone_kvstore::rocks::{Memory, RocksOptions};
 use ozone_proto::consensus::v1::members_server::MembersServer;
 use ozone_rpc::session::{SessionConfig, service};
@@ -19,7 +19,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::background::{Wakers, grant_expiry, housekeeping, key_purge, lifecycle, notify, reclaim};
+use crate::background::{Wakers, grant_expiry, housekeeping, key_purge, lifecycle, notify, reclaim, time};
 use crate::blocks::scm_client::{Scm, ScmClient};
 use crate::config::Config;
 use crate::core::Core;
@@ -93,6 +93,22 @@ pub fn init(config: &Config, secret: &ClusterSecret, env: &Env) -> Result<(), Er
     identity::found(env, &config.data, "OM", secret.cluster).map(|_| ())
 }
 
+/// Prepares an empty folder for `--init` without ever founding a second group; see [`network::init`].
+///
+/// # Errors
+/// As [`network::init`].
+pub async fn init_member(config: &Config, secret: &ClusterSecret, env: &Env, force: bool) -> Result<String, Error> {
+    network::init(&member_config(config, config.rpc_bind.clone()), secret, env, force).await
+}
+
+/// Makes this stopped member the only voter of its group; see [`network::recover`].
+///
+/// # Errors
+/// As [`network::recover`].
+pub async fn recover(config: &Config, secret: &ClusterSecret, env: &Env) -> Result<String, Error> {
+    network::recover(&member_config(config, config.rpc_bind.clone()), secret, env).await
+}
+
 /// Starts an OM on the state in its folder, made where that is absent or empty.
 ///
 /// # Errors
@@ -116,7 +132,8 @@ pub async fn start(
     let scm = Arc::new(ScmClient::connect(config.scm_addresses.clone(), secret.clone(), env.clone())?);
     let wakers = Arc::new(Wakers::default());
     let address = listener::local_address(&listeners.rpc)?.to_string();
-    let member = open_member(&config, address, &secret, &env, wakers.clone(), shutdown.clone()).await?;
+    let member =
+        open_member_on(Some(&listeners.rpc), &config, address, &secret, &env, wakers.clone(), shutdown.clone()).await?;
     let (group, close) = (member.group.clone(), member.close().boxed());
     let (serving, members) = (group.clone(), Some(member.service));
     let started = serve(config, secret, env, listeners, members, serving, scm, wakers, Some(close), shutdown).await;
@@ -158,8 +175,22 @@ pub(crate) async fn open_member(
     wakers: Arc<Wakers>,
     stopped: CancellationToken,
 ) -> Result<Member<Core>, Error> {
+    open_member_on(None, config, address, secret, env, wakers, stopped).await
+}
+
+/// Opens the member, which answers on `listener` while the group is being founded.
+async fn open_member_on(
+    listener: Option<&TcpListener>,
+    config: &Config,
+    address: String,
+    secret: &ClusterSecret,
+    env: &Env,
+    wakers: Arc<Wakers>,
+    stopped: CancellationToken,
+) -> Result<Member<Core>, Error> {
     let on_hint = move |hint| wakers.wake(hint);
-    Member::open(
+    Member::open_on(
+        listener,
         member_config(config, address),
         secret.clone(),
         env,
@@ -208,6 +239,7 @@ pub(crate) async fn serve<L: Log>(
     tasks.spawn(notify::run_loop(om.clone(), wakers.clone(), shutdown.clone()));
     tasks.spawn(housekeeping::run_loop(om.clone(), wakers, shutdown.clone()));
     tasks.spawn(lifecycle::run_loop(om.clone(), shutdown.clone()));
+    tasks.spawn(time::run_loop(om.clone(), shutdown.clone()));
     let cluster = om.cluster;
     let status = status_http::serve(http, ready(om), shutdown.clone());
     tasks.spawn(async move {
@@ -221,5 +253,5 @@ pub(crate) async fn serve<L: Log>(
 
 /// Ready: leads, or follows a leader.
 fn ready<L: Log>(om: Arc<Om<L>>) -> status_http::Ready {
-    Arc::new(move || om.log.state().obstacle().map(str::to_owned).into_iter().chain(om.fence.behind()).collect())
+    Arc::new(move || om.log.problems().reasons(om.log.state()).into_iter().chain(om.fence.behind()).collect())
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use ozone_common::id::ContainerId;
 use ozone_common::{Error, ErrorCode, Result};
-use ozone_consensus::group::Group;
+use ozone_consensus::group::{Group, Problems};
 use ozone_consensus::network::administer;
 pub use ozone_consensus::{Call, GroupState};
 use ozone_kvstore::Store;
@@ -33,6 +33,14 @@ pub trait ReplicatedLog: Send + Sync + 'static {
     fn status(&self) -> GroupState;
     /// Told whenever its term or its leading changes.
     fn status_changes(&self) -> watch::Receiver<()>;
+    /// Returns the group's date in UTC milliseconds, if the log keeps one.
+    fn now_ms(&self) -> Option<u64> {
+        None
+    }
+    /// Returns what is wrong with the group's members and time.
+    fn problems(&self) -> Problems {
+        Problems::default()
+    }
     /// Carries out what an admin asks of the group.
     fn administer(&self, command: GroupCommand) -> BoxFuture<'_, Result<GroupReply>>;
     /// Who leads, as this member knows it at one moment.
@@ -89,6 +97,12 @@ impl ReplicatedLog for Group<ScmExecutor> {
     }
     fn status_changes(&self) -> watch::Receiver<()> {
         self.state_changes()
+    }
+    fn now_ms(&self) -> Option<u64> {
+        Some(self.time().now_ms)
+    }
+    fn problems(&self) -> Problems {
+        Group::problems(self)
     }
     fn administer(&self, command: GroupCommand) -> BoxFuture<'_, Result<GroupReply>> {
         Box::pin(administer(self, command))

@@ -86,6 +86,11 @@ pub(crate) fn storage(error: ozone_kvstore::Error) -> Error {
 }
 
 impl Scm {
+    /// Returns the group's date. Whatever is compared with a time in the rows uses it, not the machine's clock.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.log.now_ms().unwrap_or_else(|| self.env.clock.now_ms())
+    }
+
     pub(crate) fn new(
         config: Config,
         cluster: ClusterId,

@@ -7,7 +7,7 @@ use ozone_common::env::Env;
 use ozone_common::peer::{ClusterSecret, PeerRole};
 use ozone_common::{ErrorCode, Result};
 use ozone_consensus::identity;
-use ozone_consensus::network::{Member, MemberConfig, Service};
+use ozone_consensus::network::{self, Member, MemberConfig, Service};
 use ozone_kvstore::rocks::{Memory, RocksOptions};
 use ozone_proto::consensus::v1::members_server::MembersServer;
 use ozone_proto::scm::v1::heartbeats_server::HeartbeatsServer;
@@ -94,6 +94,22 @@ pub fn init(config: &Config, secret: &ClusterSecret, env: &Env) -> Result<()> {
     identity::found(env, &config.data, "SCM", secret.cluster).map(|_| ())
 }
 
+/// Prepares an empty folder for `--init` without ever founding a second group; see [`network::init`].
+///
+/// # Errors
+/// As [`network::init`].
+pub async fn init_member(config: &Config, secret: &ClusterSecret, env: &Env, force: bool) -> Result<String> {
+    network::init(&member_config(config, config.rpc_bind.clone()), secret, env, force).await
+}
+
+/// Makes this stopped member the only voter of its group; see [`network::recover`].
+///
+/// # Errors
+/// As [`network::recover`].
+pub async fn recover(config: &Config, secret: &ClusterSecret, env: &Env) -> Result<String> {
+    network::recover(&member_config(config, config.rpc_bind.clone()), secret, env).await
+}
+
 /// Starts an SCM on the state in its folder, made where that is absent or empty.
 ///
 /// # Errors
@@ -116,7 +132,9 @@ pub(crate) async fn open(
     let listeners = Listeners::bind(&config).await?;
     let wakeups = Arc::new(Wakeups::default());
     let address = listener::local_address(&listeners.rpc)?.to_string();
-    let member = open_member(&config, address, &secret, &env, wakeups.clone(), shutdown.clone()).await?;
+    let member =
+        open_member_on(Some(&listeners.rpc), &config, address, &secret, &env, wakeups.clone(), shutdown.clone())
+            .await?;
     let (group, close) = (member.group.clone(), Box::pin(member.close()));
     let (log, members) = (Arc::new(group.clone()), Some(member.service));
     match serve(config, secret, env, listeners, members, log, wakeups, Some(close), shutdown).await {
@@ -164,9 +182,22 @@ pub(crate) async fn open_member(
     wakeups: Arc<Wakeups>,
     stopped: CancellationToken,
 ) -> Result<Member<ScmExecutor>> {
+    open_member_on(None, config, address, secret, env, wakeups, stopped).await
+}
+
+/// Opens the member, which answers on `listener` while the group is being founded.
+async fn open_member_on(
+    listener: Option<&TcpListener>,
+    config: &Config,
+    address: String,
+    secret: &ClusterSecret,
+    env: &Env,
+    wakeups: Arc<Wakeups>,
+    stopped: CancellationToken,
+) -> Result<Member<ScmExecutor>> {
     let on_hint = move |hint| wakeups.hint(hint);
     let (member, store) = (member_config(config, address), Arc::new(store_options(config)));
-    Member::open(member, secret.clone(), env, store, ScmExecutor, on_hint, stopped).await
+    Member::open_on(listener, member, secret.clone(), env, store, ScmExecutor, on_hint, stopped).await
 }
 
 /// Serves on top of an open log. `close` runs after everything else has ended.
@@ -228,7 +259,7 @@ pub(crate) async fn serve(
 /// Ready: leads (or follows a leader) and is out of safe mode.
 fn ready(scm: Arc<Scm>) -> status_http::Ready {
     Arc::new(move || {
-        let mut reasons: Vec<String> = scm.log.status().obstacle().map(str::to_owned).into_iter().collect();
+        let mut reasons = scm.log.problems().reasons(scm.log.status());
         reasons.extend(scm.witnesses.confirmed_behind());
         let seen = scm.seen.lock();
         if seen.safe_mode.is_on() {

@@ -8,6 +8,7 @@ use ozone_client::proto::consensus::v1::group_command::Command as Wire;
 use ozone_client::proto::consensus::v1::{Empty, Group, GroupCommand, Member};
 use serde::Serialize;
 
+use super::time;
 use crate::render::{self, Column, Output};
 
 /// How long a transfer of leadership may take.
@@ -16,8 +17,13 @@ const TRANSFER_MAX: Duration = Duration::from_secs(10);
 /// Operations on a group.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Lists the members of the group and who leads
+    /// List the members of the group with their roles and health
     Roles,
+    /// Show, confirm or repair the group's time
+    Time {
+        #[command(subcommand)]
+        command: Option<time::Command>,
+    },
     /// Hands leadership to another member
     Transfer {
         /// To this member: its id or address
@@ -50,6 +56,12 @@ pub async fn run(command: Command, output: Output, ask: impl AsyncFn(GroupComman
     let mut group = ask(Wire::Describe(Empty {})).await?;
     match command {
         Command::Roles => {}
+        Command::Time { command } => {
+            if let Some(change) = command.and_then(time::Command::request) {
+                group = ask(change).await?;
+            }
+            return time::show(&group, output);
+        }
         Command::Finalize => group = ask(Wire::Finalize(Empty {})).await?,
         Command::Transfer { to: Some(to), .. } => group = transfer(&ask, find(&group, &to)?).await?,
         Command::Transfer { to: None, .. } => group = transfer(&ask, successor(&group)?).await?,
@@ -69,7 +81,7 @@ pub async fn run(command: Command, output: Output, ask: impl AsyncFn(GroupComman
 /// The voter that has most of the log: it takes over soonest.
 fn successor(group: &Group) -> Result<u64> {
     let others = group.members.iter().filter(|member| member.voter && !member.leader);
-    let next = others.max_by_key(|member| member.matched);
+    let next = others.max_by_key(|member| (member.health != "UNREACHABLE", member.matched));
     Ok(next.ok_or_else(|| anyhow!("the group has no other voter"))?.id)
 }
 
@@ -109,16 +121,25 @@ const fn role(member: &Member) -> &'static str {
 }
 
 fn describe(group: &Group) -> String {
-    let columns = [Column::Text("ID"), Column::Text("ADDRESS"), Column::Text("ROLE"), Column::Number("BEHIND")];
+    let columns = [
+        Column::Text("ID"),
+        Column::Text("ADDRESS"),
+        Column::Text("ROLE"),
+        Column::Number("BEHIND"),
+        Column::Text("HEALTH"),
+    ];
+    let last = group.members.iter().filter_map(|member| member.applied).fold(group.last, u64::max);
     let rows = group.members.iter().map(|member| {
-        let behind = member.matched.map_or("?".to_owned(), |matched| group.last.saturating_sub(matched).to_string());
-        vec![id(member.id), member.address.clone(), role(member).to_owned(), behind]
+        let has = member.matched.or(member.applied).filter(|_| member.health != "UNREACHABLE");
+        let behind = has.map_or("?".to_owned(), |has| last.saturating_sub(has).to_string());
+        vec![id(member.id), member.address.clone(), role(member).to_owned(), behind, member.health.clone()]
     });
     let upgrade = match group.layout_known > group.layout {
         true => "; an upgrade waits for `finalizeupgrade`",
         false => "",
     };
-    format!("{}Layout {}{upgrade}.\n", render::table(&columns, rows), group.layout)
+    let problems: String = group.problems.iter().map(|problem| format!("Warning: {problem}\n")).collect();
+    format!("{}Layout {}{upgrade}.\n{problems}", render::table(&columns, rows), group.layout)
 }
 
 /// A group, as JSON has it.
@@ -133,6 +154,7 @@ struct Shown<'a> {
     layout: u32,
     layout_known: u32,
     members: Vec<ShownMember<'a>>,
+    problems: &'a [String],
 }
 
 #[derive(Serialize)]
@@ -141,6 +163,8 @@ struct ShownMember<'a> {
     address: &'a str,
     role: &'static str,
     matched: Option<u64>,
+    health: &'a str,
+    applied: Option<u64>,
 }
 
 impl<'a> Shown<'a> {
@@ -150,10 +174,12 @@ impl<'a> Shown<'a> {
             address: &member.address,
             role: role(member),
             matched: member.matched,
+            health: &member.health,
+            applied: member.applied,
         };
         let digest = id(group.digest);
         let members = group.members.iter().map(member).collect();
         let Group { term, last, applied, layout, layout_known, .. } = *group;
-        Self { term, last, applied, digest, layout, layout_known, members }
+        Self { term, last, applied, digest, layout, layout_known, members, problems: &group.problems }
     }
 }

@@ -10,6 +10,7 @@ mod pipeline;
 mod replication;
 mod rollback;
 mod safemode;
+mod time;
 
 use std::process::ExitCode;
 

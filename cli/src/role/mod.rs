@@ -5,12 +5,13 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Args;
-use ozone_cluster::{Role, Settings, found_group, start_role};
+use ozone_cluster::{Role, Settings, init_member, recover_group, start_role};
 use ozone_common::config::Sources;
 use ozone_common::env::Env;
 use ozone_common::peer::load_secret;
 use tokio_util::sync::CancellationToken;
 
+use crate::render::PEOPLE;
 use crate::runtime;
 
 /// Flags of a role's command.
@@ -22,9 +23,15 @@ pub struct RoleArgs {
     /// A setting that wins over the file and the environment, such as `om.rpc_bind=127.0.0.1:9862`; can be repeated.
     #[arg(long, value_name = "SECTION.KEY=VALUE", value_parser = parse_setting)]
     set: Vec<(String, String)>,
-    /// Makes the folder of a new group's first member, and ends (om, scm)
+    /// Prepare an empty folder to found the group, or to join it if a configured member has one, and exit (om, scm)
     #[arg(long, conflicts_with = "bootstrap")]
     init: bool,
+    /// With --init: found the group now, even if configured members are unreachable and may have one
+    #[arg(long, requires = "init")]
+    force: bool,
+    /// Make this stopped member the only voter of its group after the others lost their data, and exit (om, scm)
+    #[arg(long, conflicts_with = "init")]
+    recover: bool,
     /// Joins the group whose members the settings name, where the folder is empty (om, scm)
     #[arg(long)]
     bootstrap: bool,
@@ -50,8 +57,13 @@ pub fn run(role: Role, args: &RoleArgs) -> anyhow::Result<ExitCode> {
             args.config.display()
         )
     })?;
-    if args.init {
-        found_group(role, &settings, &secret, &Env::system())?;
+    if args.init || args.recover {
+        let (runtime, env) = (runtime::build()?, Env::system());
+        let outcome = match args.init {
+            true => runtime.block_on(init_member(role, &settings, &secret, &env, args.force)),
+            false => runtime.block_on(recover_group(role, &settings, &secret, &env)),
+        };
+        PEOPLE.line(format_args!("{}", outcome?))?;
         return Ok(ExitCode::SUCCESS);
     }
     settings.begin(args.bootstrap);

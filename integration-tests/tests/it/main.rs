@@ -22,6 +22,7 @@ mod kill_all;
 mod kill_one_datanode;
 mod leave;
 mod managers_die;
+mod managers_restored;
 mod memory;
 mod object_store;
 mod packed;

@@ -3,11 +3,15 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use futures::future::join_all;
 use ozone_common::Error;
 use ozone_common::id::BucketId;
 use ozone_common::name::{BucketName, KeyName, VolumeName};
-use ozone_kvstore::{Direction, Read};
+use ozone_consensus::group::GroupTime;
+use ozone_kvstore::{Direction, Read, Table};
 use ozone_proto::om::v1::lifecycle::Rule;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::{Step, Wakers, run};
@@ -20,60 +24,85 @@ use crate::tables::open::{self, OpenRow};
 use crate::tables::upload::{self, UploadRow};
 use crate::tables::{bucket, decode};
 
-/// LIMIT: commands of a step, and files that one of them closes.
+/// LIMIT: aborts and trash commands of a step, and files that one command closes.
 const STEP_MAX: usize = 64;
+/// LIMIT: rows of each table that a step scans.
+const SCANNED_MAX: usize = 10_000;
 
-/// What is due at `now_ms`. Pure.
-pub(crate) fn plan(view: &dyn Read, config: &Config, now_ms: u64) -> Result<Vec<Command>, Stop> {
-    let mut commands = Vec::from_iter(leases(view, now_ms, config.lease_hard_limit.as_millis())?);
-    commands.extend(uploads(view, now_ms, config.upload_life.as_millis())?);
+/// How far a pass is. Each table is scanned once per pass, from the key after its cursor; `None` is its end.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) struct Pass {
+    files: Option<Bytes>,
+    uploads: Option<Bytes>,
+    trash: bool,
+}
+
+impl Pass {
+    pub(crate) const START: Self = Self { files: Some(Bytes::new()), uploads: Some(Bytes::new()), trash: true };
+    const END: Self = Self { files: None, uploads: None, trash: false };
+}
+
+/// Returns the next commands that are due at `time`, and advances the pass. Pure.
+pub(crate) fn plan(view: &dyn Read, config: &Config, time: GroupTime, pass: &mut Pass) -> Result<Vec<Command>, Stop> {
+    let mut commands =
+        Vec::from_iter(leases(view, time.expiry_ms, config.lease_hard_limit.as_millis(), &mut pass.files)?);
+    commands.extend(uploads(view, time.expiry_ms, config.upload_life.as_millis(), &mut pass.uploads)?);
     let interval_ms = config.trash_interval.as_millis();
-    if interval_ms != 0 {
-        commands.extend(trash::plan(view, now_ms, interval_ms, STEP_MAX)?);
+    if std::mem::take(&mut pass.trash) && interval_ms != 0 {
+        let due = trash::plan(view, time, interval_ms, STEP_MAX)?;
+        pass.trash = due.len() >= STEP_MAX;
+        commands.extend(due);
     }
     Ok(commands)
 }
 
-fn leases(view: &dyn Read, now_ms: u64, silent_ms: u64) -> Result<Option<Command>, Stop> {
-    let mut files = Vec::new();
-    for entry in view.scan(open::TABLE, Bound::Unbounded, Bound::Unbounded, Direction::Forward)? {
+/// Collects what `pick` finds in the rows after `cursor`, within the limits of a step, and advances the cursor.
+fn scan<T>(
+    view: &dyn Read,
+    table: Table,
+    cursor: &mut Option<Bytes>,
+    mut pick: impl FnMut(&Bytes, Bytes) -> Result<Option<T>, Stop>,
+) -> Result<Vec<T>, Stop> {
+    let mut found = Vec::new();
+    let Some(after) = cursor.take() else { return Ok(found) };
+    for (at, entry) in view.scan(table, Bound::Excluded(&after[..]), Bound::Unbounded, Direction::Forward)?.enumerate()
+    {
         let (key, value) = entry?;
-        let row: OpenRow = decode(open::TABLE, value)?;
-        let renewed_ms = open::holder(view, &row.holder)?.map_or(0, |holder| holder.renewed_ms);
-        if renewed_ms.saturating_add(silent_ms) <= now_ms {
-            files.push(open::split(&key)?);
-        }
-        if files.len() == STEP_MAX {
+        found.extend(pick(&key, value)?);
+        if found.len() == STEP_MAX || at + 1 == SCANNED_MAX {
+            *cursor = Some(key);
             break;
         }
     }
+    Ok(found)
+}
+
+fn leases(view: &dyn Read, now_ms: u64, silent_ms: u64, cursor: &mut Option<Bytes>) -> Result<Option<Command>, Stop> {
+    let files = scan(view, open::TABLE, cursor, |key, value| {
+        let row: OpenRow = decode(open::TABLE, value)?;
+        let renewed_ms = open::holder(view, &row.holder)?.map_or(0, |holder| holder.renewed_ms);
+        Ok((renewed_ms.saturating_add(silent_ms) <= now_ms).then(|| open::split(key)).transpose()?)
+    })?;
     Ok((!files.is_empty()).then_some(Command::ExpireLeases { files, silent_ms }))
 }
 
 /// Those older than `life_ms`, 0 = any age, and those that the rules of their bucket end.
-fn uploads(view: &dyn Read, now_ms: u64, life_ms: u64) -> Result<Vec<Command>, Stop> {
-    let mut commands = Vec::new();
+fn uploads(view: &dyn Read, now_ms: u64, life_ms: u64, cursor: &mut Option<Bytes>) -> Result<Vec<Command>, Stop> {
     let mut rules = (BucketId(0), Vec::new());
-    for entry in view.scan(upload::TABLE, Bound::Unbounded, Bound::Unbounded, Direction::Forward)? {
-        let (row_key, value) = entry?;
+    scan(view, upload::TABLE, cursor, |row_key, value| {
         let row: UploadRow = decode(upload::TABLE, value)?;
-        let (id, key, upload) = upload::split(&row_key)?;
+        let (id, key, upload) = upload::split(row_key)?;
         if rules.0 != id {
             rules = (id, lifecycle::rules(view, id)?);
         }
         let is_old = life_ms != 0 && row.initiated_ms.saturating_add(life_ms) <= now_ms;
         let ends = |rule: &Rule| rule.abort_ms(&key, row.initiated_ms).is_some_and(|ms| ms <= now_ms);
         if !is_old && !rules.1.iter().any(ends) {
-            continue;
+            return Ok(None);
         }
-        if let Some(address) = address(view, id)? {
-            commands.push(Command::AbortUpload { address, key: KeyName::new(key)?, upload });
-        }
-        if commands.len() == STEP_MAX {
-            break;
-        }
-    }
-    Ok(commands)
+        let key = KeyName::new(key)?;
+        Ok(address(view, id)?.map(|address| Command::AbortUpload { address, key, upload }))
+    })
 }
 
 fn address(view: &dyn Read, id: BucketId) -> Result<Option<Address>, Stop> {
@@ -84,32 +113,29 @@ fn address(view: &dyn Read, id: BucketId) -> Result<Option<Address>, Stop> {
 
 /// Runs until `shutdown`.
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
-    run("housekeeping", &wakers.housekeeping, shutdown, || step(&om)).await;
+    let pass = Mutex::new(Pass::START);
+    run("housekeeping", &wakers.housekeeping, shutdown, || step(&om, &pass)).await;
 }
 
-pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {
+pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &Mutex<Pass>) -> Result<Step, Error> {
     let limits = [om.config.lease_hard_limit, om.config.upload_life, om.config.trash_interval];
     let idle = limits.iter().map(|limit| limit.as_millis()).filter(|ms| *ms != 0).min().map_or(Step::Idle, Step::After);
+    let mut pass = std::mem::replace(&mut *progress.lock(), Pass::START);
     if !om.log.state().leader {
         return Ok(idle);
     }
-    let (now_ms, store, config) = (om.env.clock.now_ms(), om.log.store(), om.config.clone());
-    let commands = tokio::task::spawn_blocking(move || plan(&*store, &config, now_ms))
-        .await
-        .map_err(|error| Error::internal(format!("planning was interrupted: {error}")))??;
-    if commands.is_empty() {
-        return Ok(idle);
+    let (time, store, config) = (om.time(), om.log.store(), om.config.clone());
+    let planned = tokio::task::spawn_blocking(move || (plan(&*store, &config, time, &mut pass), pass)).await;
+    let (commands, pass) = planned.map_err(|error| Error::internal(format!("planning was interrupted: {error}")))?;
+    let (commands, is_over) = (commands?, pass == Pass::END);
+    if !is_over {
+        *progress.lock() = pass;
     }
+    let outcomes = join_all(commands.into_iter().map(|command| om.log.propose_internal(command))).await;
     // One may be refused, since somebody was faster; where all are, the loop pauses.
-    let (mut done, mut refused) = (0, None);
-    for command in commands {
-        match om.log.propose_internal(command).await {
-            Ok(_) => done += 1,
-            Err(error) => refused = Some(error),
-        }
+    if let Some(Err(error)) = outcomes.last().filter(|_| outcomes.iter().all(Result::is_err)) {
+        progress.lock().trash = is_over;
+        return Err(error.clone());
     }
-    match refused {
-        Some(error) if done == 0 => Err(error),
-        _ => Ok(Step::Again),
-    }
+    Ok(if is_over { idle } else { Step::Again })
 }

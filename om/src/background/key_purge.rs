@@ -94,7 +94,7 @@ pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {
     if !om.log.state().leader {
         return Ok(Step::Idle);
     }
-    let now_ms = om.env.clock.now_ms();
+    let now_ms = om.now_ms();
     let store = om.log.store();
     let plan = tokio::task::spawn_blocking(move || plan(&*store, now_ms))
         .await

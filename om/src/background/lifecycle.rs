@@ -20,9 +20,9 @@ use crate::tables::lifecycle::{self, PassRow};
 
 /// LIMIT: versions looked at in one step, up to the first that is due.
 const STEP: Limits = Limits { looked_at: 10_000, due: 0 };
-/// From one step to the next: 200,000 versions a second are looked at, 12,800 end.
+/// The loop pauses for as long as its last step took, so that its rate follows the machine, but at most for this long.
 const PAUSE: Duration = Duration::from_millis(50);
-const PAUSE_AFTER_COMMAND: Duration = Duration::from_millis(5);
+const PAUSE_AFTER_COMMAND: Duration = Duration::from_millis(1);
 /// How many steps without a find are looked at again after the leader changed.
 const STEPS_UNSAVED_MAX: u32 = 50;
 
@@ -57,7 +57,9 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &mut Progress) -> Result<
         *progress = Progress::default();
         return Ok(Step::Idle);
     }
-    let (store, now_ms) = (om.log.store(), om.env.clock.now_ms());
+    let (store, now_ms) = (om.log.store(), om.time().expiry_ms);
+    let started = om.env.clock.boot();
+    let pause = |max: Duration| Step::After(om.env.clock.boot().saturating_sub(started).min(max).as_millis() as u64);
     let (work, after) = (progress.work.take(), progress.after.clone());
     let look_ahead = move || {
         let Some(mut work) = work.map_or_else(|| next(&*store, &after, now_ms), |work| Ok(Some(work)))? else {
@@ -80,7 +82,7 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &mut Progress) -> Result<
     progress.unsaved += 1;
     if !has_news && progress.unsaved < STEPS_UNSAVED_MAX {
         progress.work = Some(work);
-        return Ok(Step::After(PAUSE.as_millis() as u64));
+        return Ok(pause(PAUSE));
     }
     om.log.propose_internal(Command::Expire { bucket: work.bucket, pass: work.pass.clone() }).await?;
     progress.unsaved = 0;
@@ -89,5 +91,5 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &mut Progress) -> Result<
         true => progress.after = work.name.to_vec(),
         false => progress.work = Some(Work { pass, ..work }),
     }
-    Ok(Step::After(PAUSE_AFTER_COMMAND.as_millis() as u64))
+    Ok(pause(PAUSE_AFTER_COMMAND))
 }

@@ -9,6 +9,7 @@ pub mod key_purge;
 pub mod lifecycle;
 pub mod notify;
 pub mod reclaim;
+pub mod time;
 
 use std::time::Duration;
 

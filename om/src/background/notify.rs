@@ -255,7 +255,7 @@ impl Teller {
             self.pauses.clear();
             return Ok(Step::Idle);
         }
-        let (store, now_ms) = (om.log.store(), om.env.clock.now_ms());
+        let (store, now_ms) = (om.log.store(), om.time().expiry_ms);
         let (config, paused) = (om.config.clone(), self.pauses.clone());
         let found = tokio::task::spawn_blocking(move || plan(&*store, &config, &paused, now_ms))
             .await

@@ -60,6 +60,8 @@ pub struct Quota {
 /// A change.
 #[derive(Clone, Debug)]
 pub enum Command {
+    /// Moves deadlines that are in the future back to the present.
+    RepairTimes(super::time_repair::TimeRepair),
     /// Makes a volume.
     CreateVolume {
         /// Its name.
@@ -402,6 +404,7 @@ impl Command {
             | Self::AcceptRollback { .. }
             | Self::Expire { .. }
             | Self::EventsTold { .. }
+            | Self::RepairTimes(_)
             | Self::DeletePath { .. }
             | Self::RecoverLease { .. }
             | Self::ExpireLeases { .. }

@@ -17,7 +17,7 @@ use crate::tables::meta::{self, Fact};
 use crate::tables::split_u64;
 
 /// How long a token is valid after it was issued or renewed.
-const RENEW_INTERVAL_MS: u64 = 24 * 3_600_000;
+pub(super) const RENEW_INTERVAL_MS: u64 = 24 * 3_600_000;
 /// How long it is valid at most.
 const LIFE_MAX_MS: u64 = 7 * RENEW_INTERVAL_MS;
 /// LIMIT: tokens of a cluster.
@@ -111,7 +111,7 @@ fn begin_interval(tx: &mut Tx<'_>, token: &Identifier, password: Bytes) -> Op {
 
 /// Removes the tokens that expired first, and counts them.
 fn remove_expired(tx: &mut Tx<'_>) -> Result<u64, Stop> {
-    let (view, end) = (tx.view, (tx.stamp.now_ms + 1).to_be_bytes());
+    let (view, end) = (tx.view, (tx.expiry_ms + 1).to_be_bytes());
     let expired = view.scan(rows::EXPIRIES, Bound::Unbounded, Bound::Excluded(&end[..]), Direction::Forward)?;
     let mut count = 0;
     for row in expired.take(SWEEP_MAX) {

@@ -280,7 +280,7 @@ impl Tx<'_> {
     fn renew(&mut self, name: &str) -> Result<(), Stop> {
         let now_ms = self.stamp.now_ms;
         let row = self.holder(name)?;
-        row.renewed_ms = row.renewed_ms.max(now_ms);
+        row.renewed_ms = now_ms;
         Ok(())
     }
 

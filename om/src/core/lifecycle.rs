@@ -29,7 +29,7 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 const COMMAND: Limits = match cfg!(test) {
     // So that passes of a few keys take several.
     true => Limits { looked_at: 5, due: 2 },
-    false => Limits { looked_at: 256, due: 64 },
+    false => Limits { looked_at: 512, due: 128 },
 };
 
 /// How much is done at once.
@@ -207,7 +207,7 @@ pub(super) fn expire(tx: &mut Tx<'_>, id: BucketId, pass: &PassRow) -> Result<Op
     let (volume, name) = bucket::split(&name)?;
     let address = Address { volume: VolumeName::new(volume)?, bucket: BucketName::new(name)? };
     let row = tx.bucket(&address)?;
-    let Found { due, pass, .. } = look(tx.view, &row, pass, tx.stamp.now_ms, COMMAND)?;
+    let Found { due, pass, .. } = look(tx.view, &row, pass, tx.expiry_ms, COMMAND)?;
     tx.is_expiry = true;
     // Each has an outcome of its own: what is locked stays.
     keys::delete_many(tx, &address, due.into_iter().map(Ok).collect(), false)?;

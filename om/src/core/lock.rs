@@ -70,11 +70,17 @@ fn is_retained(lock: &LockRow, now_ms: u64, bypass: bool) -> bool {
 }
 
 /// Judges whether a version may be deleted.
-pub(super) fn check_delete(row: &KeyRow, now_ms: u64, bypass: bool) -> Result<(), Error> {
+pub(super) fn check_delete(tx: &Tx<'_>, row: &KeyRow, bypass: bool) -> Result<(), Error> {
     let Some(lock) = row.meta.as_ref().and_then(|meta| meta.lock.as_ref()) else { return Ok(()) };
-    let text = match (lock.held == Some(true), is_retained(lock, now_ms, bypass)) {
+    let text = match (lock.held == Some(true), is_retained(lock, tx.expiry_ms, bypass)) {
         (false, false) => return Ok(()),
         (true, _) => "the version is under legal hold".to_owned(),
+        (false, true) if lock.until_ms <= tx.stamp.now_ms => format!(
+            "the version is retained until {}, and the cluster's time is confirmed only up to {}; an admin can check \
+             it with `ozone admin om time`",
+            Utc::from_ms(lock.until_ms),
+            Utc::from_ms(tx.expiry_ms)
+        ),
         (false, true) => format!("the version is retained until {}", Utc::from_ms(lock.until_ms)),
     };
     Err(Error::new(ErrorCode::ObjectLocked, text))
@@ -101,7 +107,7 @@ pub(super) fn change(
     if let Some((mode, until_ms)) = change.retention {
         check_time(&LockRow { mode, until_ms, held: None }, now_ms)?;
         let is_stronger = mode == lock.mode && until_ms >= lock.until_ms;
-        if !is_stronger && is_retained(&lock, now_ms, tx.may_bypass(bucket, change.bypass)) {
+        if !is_stronger && is_retained(&lock, tx.expiry_ms, tx.may_bypass(bucket, change.bypass)) {
             let text =
                 format!("the version is retained until {}: that can be made longer", Utc::from_ms(lock.until_ms));
             return Err(Error::new(ErrorCode::ObjectLocked, text));
@@ -196,6 +202,32 @@ mod tests {
         assert_eq!(test.make(Some(LockRow { mode: 1, until_ms: now, held: None })), Err(ErrorCode::InvalidArgument));
         test.make(None).unwrap();
         assert_eq!(test.set(Some((1, now)), None, true), Err(ErrorCode::InvalidArgument));
+    }
+
+    #[test]
+    fn locks_end_and_objects_expire_only_by_the_confirmed_time() {
+        let mut test = Test::new(BucketLockRow { mode: COMPLIANCE, days: 30, years: 0 });
+        let retained = test.make(None).unwrap();
+        let by = Caller { user: "alice".into(), ..Caller::default() };
+        let rules = vec![Rule { expire_days: 30, ..Rule::default() }];
+        let document = Some(Lifecycle { rules }.encode_to_vec().into());
+        let (address, kind) = (test.at.clone(), SettingKind::Lifecycle);
+        test.world.run(Command::PutSetting { address, by, kind, document }).unwrap();
+        test.world.expiry_ms = test.world.now_ms;
+        let expires = |test: &mut Test| {
+            test.world.now_ms += 40 * DAY_MS;
+            test.world.apply(0);
+            let work = lifecycle::next(&test.world.store, b"", test.world.now_ms).unwrap().unwrap();
+            test.world.run(Command::Expire { bucket: work.bucket, pass: work.pass }).unwrap();
+            test.world.apply(0);
+            crate::core::lookup(&test.world.store, &test.at, &name(b"k")).is_err()
+        };
+        assert!(!expires(&mut test));
+        assert_eq!(test.delete(retained, true), Err(ErrorCode::ObjectLocked));
+        assert_eq!(test.set(Some((GOVERNANCE, u64::MAX >> 20)), None, true), Err(ErrorCode::ObjectLocked));
+        test.world.expiry_ms = u64::MAX;
+        assert!(expires(&mut test));
+        assert_eq!(test.delete(retained, false), Ok(()));
     }
 
     #[test]

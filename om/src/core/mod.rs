@@ -43,6 +43,7 @@ mod snapshot_scan;
 pub(crate) mod snapshottable;
 pub(crate) mod stat;
 pub(crate) mod tenant;
+pub(crate) mod time_repair;
 pub(crate) mod trash;
 mod tree;
 mod tx;
@@ -148,18 +149,25 @@ impl From<ozone_kvstore::Error> for Stop {
 pub struct Core {
     settings: Settings,
     directories: Arc<Directories>,
+    expiry_ms: u64,
 }
 
 impl Core {
     /// Makes one.
     pub fn new(settings: Settings) -> Self {
-        Self { settings, directories: Arc::default() }
+        Self { settings, directories: Arc::default(), expiry_ms: u64::MAX }
     }
 }
 
 impl Executor for Core {
     type Command = Change;
     type Hint = Hint;
+
+    const EXPIRES_DATA: bool = true;
+
+    fn set_expiry_time(&mut self, expiry_ms: u64) {
+        self.expiry_ms = expiry_ms;
+    }
 
     fn frees(change: &Change) -> bool {
         change.command.frees()
@@ -171,7 +179,7 @@ impl Executor for Core {
 
     fn execute(&mut self, view: &dyn Read, stamp: Stamp, change: Change) -> ozone_kvstore::Result<Effects<Hint>> {
         self.directories.begin(stamp);
-        execute(&self.settings, &self.directories.beside(view), stamp, change)
+        execute_until(self.expiry_ms, &self.settings, &self.directories.beside(view), stamp, change)
     }
 }
 
@@ -185,9 +193,20 @@ pub fn execute(
     stamp: Stamp,
     change: impl Into<Change>,
 ) -> ozone_kvstore::Result<Effects<Hint>> {
-    let Change { by, needs, command } = change.into();
+    execute_until(stamp.now_ms, settings, view, stamp, change.into())
+}
+
+/// Decides what a change does while data may expire, and locks may end, only up to `expiry_ms`.
+fn execute_until(
+    expiry_ms: u64,
+    settings: &Settings,
+    view: &dyn Read,
+    stamp: Stamp,
+    Change { by, needs, command }: Change,
+) -> ozone_kvstore::Result<Effects<Hint>> {
     let allowed = needs.iter().try_for_each(|need| acl::require(view, &by, need));
     let mut tx = Tx::new(settings, view, stamp, by);
+    tx.expiry_ms = expiry_ms.min(stamp.now_ms);
     match allowed.and_then(|()| run(&mut tx, command)).and_then(|reply| tx.finish(reply)) {
         Ok(effects) => Ok(effects),
         Err(Stop::Refused(error)) => Ok(Effects::refuse(error)),
@@ -233,6 +252,7 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, Stop> {
         Command::EventsTold { bucket, through } => event::told(tx, bucket, through),
         Command::Checkpoint { scm } => marks::checkpoint(tx, scm),
         Command::AcceptRollback { lost, .. } => marks::accept_rollback(tx, lost),
+        Command::RepairTimes(repair) => time_repair::repair(tx, repair),
         Command::AddShard => shard::add(tx),
         Command::SetMeta(set) => meta::set(tx, &set),
         Command::ChangeAcl { object, change } => acl::change(tx, &object, &change),

@@ -18,7 +18,7 @@ use ozone_proto::om::v1::{OmResponse, om_response::Op};
 use prost::Message;
 
 use super::command::*;
-use super::{Directories, Settings, execute};
+use super::{Directories, Settings, execute_until};
 use crate::tables::TABLES;
 
 pub(super) const SETTINGS: Settings =
@@ -35,6 +35,8 @@ pub(super) struct World {
     term: u64,
     directories: Directories,
     pub now_ms: u64,
+    /// The time is confirmed up to here.
+    pub expiry_ms: u64,
     pub rng: SeededRng,
 }
 
@@ -48,6 +50,7 @@ impl World {
             term: 1,
             directories: Directories::default(),
             now_ms: 1_000_000,
+            expiry_ms: u64::MAX,
             rng: SeededRng::new(seed),
         }
     }
@@ -73,7 +76,8 @@ impl World {
         let stamp = Stamp { now_ms: self.now_ms, term: self.term, sequence: self.sequence, layout: FIRST_LAYOUT };
         let view = View::new(&self.store, &self.overlay);
         self.directories.begin(stamp);
-        let effects = execute(&SETTINGS, &self.directories.beside(&view), stamp, command).unwrap();
+        let effects =
+            execute_until(self.expiry_ms, &SETTINGS, &self.directories.beside(&view), stamp, command.into()).unwrap();
         if effects.reply.is_err() {
             assert!(effects.rows.is_empty(), "a refusal changes nothing");
         }

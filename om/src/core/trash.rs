@@ -12,10 +12,12 @@ use ozone_common::name::trash_home;
 use ozone_common::name::{BucketName, KeyName, VolumeName};
 use ozone_common::time::Utc;
 use ozone_common::{Error, ErrorCode};
+use ozone_consensus::group::GroupTime;
 use ozone_kvstore::{Direction, Read};
 
 use super::command::{Address, Command, Rename};
 use super::place::Entry;
+use super::time_repair::SLACK_MS;
 use super::tree::find_either;
 use super::tx::Tx;
 use super::{Stop, stat};
@@ -83,8 +85,8 @@ pub(super) fn take(tx: &mut Tx<'_>, bucket: &BucketRow, path: &KeyName, source: 
     Ok(target)
 }
 
-/// What empties the trash at `now_ms`, where things are to stay there for at least `interval_ms`: at most `limit` commands.
-pub(crate) fn plan(view: &dyn Read, now_ms: u64, interval_ms: u64, limit: usize) -> Result<Vec<Command>, Stop> {
+/// What empties the trash at `time`, where things are to stay there for at least `interval_ms`: at most `limit` commands.
+pub(crate) fn plan(view: &dyn Read, time: GroupTime, interval_ms: u64, limit: usize) -> Result<Vec<Command>, Stop> {
     let mut commands = Vec::new();
     for entry in view.scan(bucket::TABLE, Bound::Unbounded, Bound::Unbounded, Direction::Forward)? {
         let (row_key, value) = entry?;
@@ -96,7 +98,7 @@ pub(crate) fn plan(view: &dyn Read, now_ms: u64, interval_ms: u64, limit: usize)
         let address = Address { volume: VolumeName::new(volume)?, bucket: BucketName::new(name)? };
         let trash = KeyName::new(TRASH)?;
         if find_either(view, &row, trash.as_bytes(), None)?.is_some_and(|entry| entry.row.directory != 0) {
-            empty(view, &address, &trash, (now_ms, interval_ms), limit, &mut commands)?;
+            empty(view, &address, &trash, (time, interval_ms), limit, &mut commands)?;
         }
         if commands.len() >= limit {
             break;
@@ -109,7 +111,7 @@ fn empty(
     view: &dyn Read,
     address: &Address,
     trash: &KeyName,
-    (now_ms, interval_ms): (u64, u64),
+    (GroupTime { now_ms, expiry_ms, .. }, interval_ms): (GroupTime, u64),
     limit: usize,
     commands: &mut Vec<Command>,
 ) -> Result<(), Stop> {
@@ -117,12 +119,15 @@ fn empty(
         let home = KeyName::new([trash.as_bytes(), b"/", &user.0].concat())?;
         for (name, made_ms) in directories(view, address, &home)? {
             let path = KeyName::new([home.as_bytes(), b"/", &name].concat())?;
-            let command = if name == CURRENT.as_bytes() {
+            let is_current = name == CURRENT.as_bytes();
+            // A directory that a wrong clock dated in the future starts its interval now.
+            let is_future = if is_current { Some(made_ms) } else { moment(&name) } > Some(now_ms + SLACK_MS);
+            let command = if is_current || is_future {
                 let to = KeyName::new([home.as_bytes(), b"/", checkpoint(now_ms).as_bytes()].concat())?;
                 let rename = Rename::plain(address.clone(), path, to, false);
-                (made_ms.saturating_add(interval_ms) <= now_ms).then_some(Command::Rename(rename))
+                (is_future || made_ms.saturating_add(interval_ms) <= now_ms).then_some(Command::Rename(rename))
             } else {
-                let is_old = moment(&name).is_some_and(|since| since.saturating_add(interval_ms) <= now_ms);
+                let is_old = moment(&name).is_some_and(|since| since.saturating_add(interval_ms) <= expiry_ms);
                 let delete = Command::DeletePath {
                     address: address.clone(),
                     path,
@@ -224,7 +229,7 @@ mod tests {
 
         let empty = |world: &mut World| {
             world.apply(0);
-            let commands = plan(&world.store, world.now_ms, INTERVAL_MS, 10).unwrap();
+            let commands = plan(&world.store, GroupTime::at(world.now_ms), INTERVAL_MS, 10).unwrap();
             let count = commands.len();
             commands.into_iter().for_each(|command| drop(world.run(command).unwrap()));
             count
@@ -235,6 +240,12 @@ mod tests {
         assert_eq!(empty(&mut world), 1);
         assert!(files(&mut world)[0].starts_with(".Trash/anonymous/261217133045/"));
         assert_eq!(empty(&mut world), 0);
+        let unconfirmed = GroupTime { expiry_ms: world.now_ms, ..GroupTime::at(world.now_ms + 9 * INTERVAL_MS) };
+        assert!(plan(&world.store, unconfirmed, INTERVAL_MS, 10).unwrap().is_empty());
+        // The clock that named the checkpoint is corrected.
+        world.now_ms -= 9 * INTERVAL_MS;
+        assert_eq!(empty(&mut world), 1);
+        assert!(files(&mut world)[0].starts_with(".Trash/anonymous/261217043045/"));
         world.now_ms += INTERVAL_MS;
         assert_eq!(empty(&mut world), 1);
         assert!(files(&mut world).is_empty());

@@ -32,6 +32,8 @@ pub(crate) struct Tx<'a> {
     pub settings: &'a Settings,
     pub view: &'a dyn Read,
     pub stamp: Stamp,
+    /// The time by which data expires and locks end. It is before the stamp while the clocks are not confirmed.
+    pub expiry_ms: u64,
     pub by: Caller,
     pub batch: Batch,
     pub hints: Vec<Hint>,
@@ -86,6 +88,7 @@ impl<'a> Tx<'a> {
             settings,
             view,
             stamp,
+            expiry_ms: stamp.now_ms,
             by,
             batch: Batch::new(),
             hints: Vec::new(),

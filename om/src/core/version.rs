@@ -196,7 +196,7 @@ impl Tx<'_> {
             let old = if is_latest { None } else { version::get(self.view, id, name, generation)? };
             let old = old.filter(|old| old.row.as_ref().is_some_and(is_wanted));
             let row = if is_latest { there.as_ref() } else { old.as_ref().and_then(|old| old.row.as_ref()) };
-            if let Some(Err(locked)) = row.map(|row| lock::check_delete(row, self.stamp.now_ms, bypass)) {
+            if let Some(Err(locked)) = row.map(|row| lock::check_delete(self, row, bypass)) {
                 deleted.push(Err(locked));
                 continue;
             }

@@ -32,7 +32,7 @@ impl<L: Log> Om<L> {
     pub(super) async fn lookup_token(&self, request: om::LookupToken) -> Result<Bytes, Error> {
         self.log.read_barrier().await?;
         let (store, identifier) = (self.log.store(), request.identifier);
-        let (token, row) = delegation::find(&*store, &identifier, self.env.clock.now_ms())?;
+        let (token, row) = delegation::find(&*store, &identifier, self.now_ms())?;
         let TokenRow { password, expires_ms } = row;
         let admin = self.config.admins.contains(&token.owner);
         Ok(reply(Op::DelegationToken(om::DelegationToken { identifier, password, expires_ms, admin })))

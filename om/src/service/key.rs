@@ -78,7 +78,7 @@ impl<L: Log> Om<L> {
                 }
                 found => found?,
             };
-            let now_ms = self.env.clock.now_ms();
+            let now_ms = self.now_ms();
             self.metrics.tokens.increment(blocks.len() as u64);
             answer.blocks = blocks
                 .into_iter()

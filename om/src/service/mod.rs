@@ -22,6 +22,8 @@ mod snapshot;
 mod status;
 #[cfg(test)]
 mod test_support;
+#[cfg(test)]
+mod time_test;
 mod tree;
 
 use std::sync::Arc;
@@ -35,6 +37,7 @@ use ozone_common::limits::USER_LENGTH_MAX;
 use ozone_common::telemetry::{Outcome, Record, audit};
 use ozone_common::token::TokenKey;
 use ozone_common::{Error, ErrorCode, RetryClass};
+use ozone_consensus::group::GroupTime;
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::{OmRequest, OmResponse, om_request, om_response};
 use ozone_rpc::session::{CallHandler, IncomingCall};
@@ -149,6 +152,16 @@ impl<L: Log> Om<L> {
             writable: status::Writable::default(),
             config,
         }
+    }
+
+    /// Returns the group's time, which one wrong clock cannot move.
+    pub fn time(&self) -> GroupTime {
+        self.log.time().unwrap_or_else(|| GroupTime::at(self.env.clock.now_ms()))
+    }
+
+    /// Returns the group's date. Whatever is compared with a time in the rows uses it, not the machine's clock.
+    pub fn now_ms(&self) -> u64 {
+        self.time().now_ms
     }
 
     /// Members of the group, as execute judges inline values by.

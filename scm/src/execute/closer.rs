@@ -290,7 +290,7 @@ impl Closer {
             spent_close_ms: config.spent_close_after.as_millis(),
             full_placement,
         };
-        plan(container, replicas, lost, self.scm.env.clock.now_ms(), &limits)
+        plan(container, replicas, lost, self.scm.now_ms(), &limits)
     }
 
     /// Nodes that have lost their replicas: those that are dead, and those without a disk that works.

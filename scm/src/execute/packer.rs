@@ -27,6 +27,7 @@ use crate::execute::pending_deletes::Sweep;
 use crate::executor::address;
 use crate::leading::Leading;
 use crate::observe::replica_map::SeenReplica;
+use crate::plan::container_close::elapsed_ms;
 use crate::plan::placement::place;
 use crate::scm::{Scm, storage};
 use crate::tables::container::{self, Container, ContainerState, Phase};
@@ -190,7 +191,7 @@ impl Packer {
 
     fn has_rested(&self, container: &Container) -> bool {
         let since = container.opened_ms.max(container.spent_ms);
-        let rested = self.scm.env.clock.now_ms().saturating_sub(since) >= self.scm.config.pack_after.as_millis();
+        let rested = elapsed_ms(since, self.scm.now_ms()) >= self.scm.config.pack_after.as_millis();
         let all_alike = || {
             let seen = self.scm.seen.lock();
             let replicas: Vec<_> = seen.replicas.get(container.id).map(|(_, replica)| replica).collect();

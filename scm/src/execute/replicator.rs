@@ -199,7 +199,7 @@ impl Replicator {
                 self.moved = (self.moved.0 + 1, self.moved.1 + moved.bytes);
             }
         }
-        let (asked, not_after_ms) = (self.scm.env.clock.boot(), self.scm.env.clock.now_ms() + REMOVAL_LIFE_MS);
+        let (asked, not_after_ms) = (self.scm.env.clock.boot(), self.scm.now_ms() + REMOVAL_LIFE_MS);
         for (node, id) in std::mem::take(&mut survey.remove) {
             let command = node_command::Command::DeleteReplica(DeleteReplica { container: id.get(), not_after_ms });
             if !self.in_flight.has(id, node) && self.scm.queues.send(node, leading.term, command) {
@@ -400,7 +400,7 @@ impl Replicator {
 
     /// Nodes that nothing needs any more are let go; those whose time away is over are back.
     async fn settle(&self, report: &Report) -> Result<()> {
-        let now_ms = self.scm.env.clock.now_ms();
+        let now_ms = self.scm.now_ms();
         let can_go = |node| self.agenda.can_go(node, report);
         let next = |(node, operation): (DatanodeId, Operation)| {
             let next = match operation {

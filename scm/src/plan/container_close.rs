@@ -130,7 +130,7 @@ pub fn plan(
             if tell.is_empty() { Step::Nothing } else { Step::CloseReplicas(tell) }
         }
         ContainerState::Deleting | ContainerState::Deleted => match replicas {
-            _ if now_ms.saturating_sub(container.spent_ms) < LINGER_MS => Step::Nothing,
+            _ if elapsed_ms(container.spent_ms, now_ms) < LINGER_MS => Step::Nothing,
             [] if container.state == ContainerState::Deleting => Step::MarkDeleted,
             [] => Step::Nothing,
             // Also those of nodes that come back long after.
@@ -147,6 +147,12 @@ pub fn plan(
             if tell.is_empty() { Step::Nothing } else { Step::CloseReplicas(tell) }
         }
     }
+}
+
+/// Returns the time since `since_ms`. A time far in the future comes from a wrong clock and counts as long past.
+pub(crate) fn elapsed_ms(since_ms: u64, now_ms: u64) -> u64 {
+    const FUTURE_MS: u64 = 3_600_000;
+    if since_ms > now_ms.saturating_add(FUTURE_MS) { u64::MAX } else { now_ms.saturating_sub(since_ms) }
 }
 
 /// Whether all blocks were deleted. Each member has all that was committed, so one of them knows; but a disk that was not there when the container closed
@@ -176,10 +182,10 @@ fn close_reason(container: &Container, replicas: &[Replica], now_ms: u64, limits
     }
     // One that is being filled with small blocks hands none out, and takes as long as it takes.
     let is_packed = matches!(container.replication.redundancy, Redundancy::EcPacked(_));
-    if !is_packed && container.spent_ms > 0 && now_ms.saturating_sub(container.spent_ms) >= limits.spent_close_ms {
+    if !is_packed && container.spent_ms > 0 && elapsed_ms(container.spent_ms, now_ms) >= limits.spent_close_ms {
         return Some("its blocks were handed out and their time is over");
     }
-    let is_young = now_ms.saturating_sub(container.opened_ms) < DEGRADED_MS;
+    let is_young = elapsed_ms(container.opened_ms, now_ms) < DEGRADED_MS;
     if container.members.len() < container.replication.replicas() && limits.full_placement && !is_young {
         return Some("it has fewer replicas than new ones get");
     }

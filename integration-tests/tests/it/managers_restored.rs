@@ -1,0 +1,118 @@
+//! Members of a group start on older copies of their folders, or on empty ones after `--init`.
+
+use std::path::Path;
+use std::process::Command;
+
+use ozone_integration_tests::{Cluster, Group, Options, eventually, run};
+
+const MEMBERS: [&str; 3] = ["om", "om2", "om3"];
+
+fn copy(from: &Path, to: &Path) {
+    if to.exists() {
+        std::fs::remove_dir_all(to).expect("the old folder is removed");
+    }
+    run(Command::new("cp").arg("-a").arg(from).arg(to));
+}
+
+/// The command of a member without `--bootstrap`, and with `flags`.
+fn with_flags(command: &Command, flags: &[&str]) -> Command {
+    let mut changed = Command::new(command.get_program());
+    changed.args(command.get_args().filter(|word| *word != "--bootstrap")).args(flags);
+    changed
+}
+
+/// The health of all members, sorted, as the member at `address` sees it; `None` while it does not answer.
+fn health(cluster: &Cluster, address: &str) -> Option<Vec<String>> {
+    let output = cluster.ozone(&["admin", "om", "roles", "--json", "--om", address]).output().expect("it runs");
+    let roles: serde_json::Value = serde_json::from_slice(&output.stdout).ok()?;
+    let voters = roles["members"].as_array()?.iter().filter(|member| member["role"] != "LISTENER");
+    let mut health: Vec<String> = voters.filter_map(|member| Some(member["health"].as_str()?.to_owned())).collect();
+    health.sort();
+    Some(health)
+}
+
+fn until_healthy(cluster: &Cluster) {
+    for address in Group::Om.addresses(cluster) {
+        eventually("all members are healthy voters", || health(cluster, &address).filter(|all| *all == ["HEALTHY"; 3]));
+    }
+    Group::Om.agree(cluster);
+}
+
+fn create(cluster: &Cluster, volume: &str) {
+    run(&mut cluster.ozone(&["sh", "volume", "create", volume]));
+}
+
+fn has(cluster: &Cluster, volume: &str) -> bool {
+    cluster.ozone(&["sh", "volume", "info", volume]).output().expect("it runs").status.success()
+}
+
+#[test]
+fn members_on_older_copies_catch_up_with_the_member_that_has_the_newer_state() {
+    let mut cluster = Cluster::start(Options { oms: 3, ..Options::processes() });
+    until_healthy(&cluster);
+    for role in MEMBERS {
+        cluster.pause_role(role);
+        copy(&cluster.data().join(role), &cluster.scratch().join(role));
+        cluster.resume_role(role);
+    }
+    let addresses = Group::Om.addresses(&cluster);
+    for (volume, restored) in [("/one", &MEMBERS[2..]), ("/two", &MEMBERS[..2])] {
+        create(&cluster, volume);
+        until_healthy(&cluster);
+        let commands: Vec<Command> = restored.iter().map(|role| cluster.kill_role(role)).collect();
+        let survivor = &addresses[if restored.len() == 1 { 0 } else { 2 }];
+        let unreachable = |all: &Vec<String>| all.iter().filter(|health| *health == "UNREACHABLE").count();
+        eventually("the survivor reports it", || {
+            health(&cluster, survivor).filter(|all| unreachable(all) == restored.len())
+        });
+        if restored.len() > 1 {
+            let roles = || run(&mut cluster.ozone(&["admin", "om", "roles", "--om", survivor]));
+            eventually("the lost quorum is explained", || roles().contains("no quorum: 1 of 3 voters").then_some(()));
+        }
+        for (role, command) in restored.iter().zip(commands) {
+            copy(&cluster.scratch().join(role), &cluster.data().join(role));
+            cluster.revive(role, command);
+        }
+        until_healthy(&cluster);
+        assert!(has(&cluster, "/one") && has(&cluster, volume));
+    }
+    assert!(run(&mut cluster.ozone(&["admin", "om", "time", "confirm"])).contains("CONFIRMED"));
+}
+
+#[test]
+fn init_never_founds_a_second_group_and_one_member_can_recover_the_group() {
+    let mut cluster = Cluster::start(Options { oms: 3, ..Options::processes() });
+    let commands = MEMBERS.map(|role| with_flags(&cluster.command_of(role), &[]));
+    let wipe_and_init = |cluster: &mut Cluster, at: usize| {
+        std::fs::remove_dir_all(cluster.data().join(MEMBERS[at])).expect("its disk is lost");
+        run(&mut with_flags(&commands[at], &["--init"]));
+        cluster.revive(MEMBERS[at], with_flags(&commands[at], &[]));
+    };
+    let kill_all = |cluster: &mut Cluster| MEMBERS.iter().for_each(|role| drop(cluster.kill_role(role)));
+    create(&cluster, "/kept");
+    until_healthy(&cluster);
+
+    // The first member loses its disk, and is initialized and started while the others are down.
+    kill_all(&mut cluster);
+    wipe_and_init(&mut cluster, 0);
+    eventually("it waits for them", || cluster.logs().contains("cannot found or join the om group").then_some(()));
+    for at in [1, 2] {
+        cluster.revive(MEMBERS[at], with_flags(&commands[at], &[]));
+    }
+    eventually("it joins", || cluster.data().join("om/OM").exists().then_some(()));
+    until_healthy(&cluster);
+    assert!(has(&cluster, "/kept"));
+
+    // Two members lose their disks.
+    kill_all(&mut cluster);
+    run(&mut with_flags(&commands[2], &["--recover"]));
+    cluster.revive(MEMBERS[2], with_flags(&commands[2], &[]));
+    (0..2).for_each(|at| wipe_and_init(&mut cluster, at));
+    until_healthy(&cluster);
+    assert!(has(&cluster, "/kept"));
+
+    // All members are initialized, as in a new cluster.
+    kill_all(&mut cluster);
+    (0..3).for_each(|at| wipe_and_init(&mut cluster, at));
+    until_healthy(&cluster);
+}

@@ -1,0 +1,83 @@
+//! Looks after the OM's time: gets a second opinion on a clock that jumped, and repairs rows after a correction.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ozone_common::Error;
+use ozone_proto::consensus::v1::{Empty, GroupCommand, group_command};
+use ozone_proto::scm::v1::{scm_request, scm_response};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use super::{Step, run};
+use crate::blocks::scm_client::unexpected;
+use crate::core::command::Command;
+use crate::core::time_repair::{Lifetimes, SLACK_MS, TABLES, plan};
+use crate::log::Log;
+use crate::service::Om;
+
+/// The pause between two checks, which read no rows.
+const IDLE: Step = Step::After(500);
+
+/// The term, and the date's offset from the boot clock, for which all rows have been repaired.
+pub(crate) type Repaired = Mutex<Option<(u64, i64)>>;
+
+/// Runs until `shutdown`.
+pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
+    let (repaired, never) = (Repaired::default(), Notify::new());
+    let witness = run("comparison with the SCM's time", &never, shutdown.clone(), || ask_witness(&om));
+    let repair = run("repair of future times", &never, shutdown.clone(), || repair(&om, &repaired));
+    shutdown.run_until_cancelled(futures::future::join(witness, repair)).await;
+}
+
+/// Asks the SCM for its time while the only OM's clock differs from the group's date.
+async fn ask_witness<L: Log>(om: &Om<L>) -> Result<Step, Error> {
+    if om.log.state().members > 1 || om.now_ms().abs_diff(om.env.clock.now_ms()) < 1_000 {
+        return Ok(IDLE);
+    }
+    let describe = GroupCommand { command: Some(group_command::Command::Describe(Empty {})) };
+    let scm_response::Op::Group(group) = om.scm.call(scm_request::Op::Group(describe)).await? else {
+        return Err(unexpected("Group"));
+    };
+    if let Some(time) = group.time {
+        om.log.witness_time(time.now_ms);
+    }
+    Ok(IDLE)
+}
+
+/// Repairs all rows if the date has gone back and this leader has not done so since.
+pub(crate) async fn repair<L: Log>(om: &Om<L>, repaired: &Repaired) -> Result<Step, Error> {
+    let (state, time) = (om.log.state(), om.time());
+    let offset = time.now_ms as i64 - om.env.clock.boot().as_millis() as i64;
+    let is_done = |(term, then): &(u64, i64)| *term == state.term && then.abs_diff(offset) <= SLACK_MS;
+    repaired.lock().take_if(|done| !is_done(done));
+    if repaired.lock().is_some() || !state.leader || time.latest_ms <= time.now_ms + SLACK_MS {
+        return Ok(IDLE);
+    }
+    let lifetimes =
+        Lifetimes { read_token_ms: om.config.read_token_life.as_millis(), grant_ms: om.config.grant_life.as_millis() };
+    let mut rows = 0;
+    for table in TABLES {
+        let mut next = Some(Bytes::new());
+        while let Some(after) = next {
+            let (store, now_ms) = (om.log.store(), om.now_ms());
+            let found = tokio::task::spawn_blocking(move || plan(&*store, table, &after, now_ms, lifetimes))
+                .await
+                .map_err(|error| Error::internal(format!("planning was interrupted: {error}")))?
+                .map_err(|error| crate::error::store(&error))?;
+            next = found.1;
+            if !found.0.keys.is_empty() {
+                rows += found.0.keys.len();
+                om.log.propose_internal(Command::RepairTimes(found.0)).await?;
+            }
+        }
+    }
+    if rows == 0 {
+        *repaired.lock() = Some((state.term, offset));
+    } else {
+        // Another pass follows, because reclaiming may have copied a future time into a new row meanwhile.
+        tracing::info!(rows, "moved deadlines that a wrong clock had left in the future back to the present");
+    }
+    Ok(IDLE)
+}

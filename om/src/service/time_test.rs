@@ -1,0 +1,77 @@
+//! The repair of times that a wrong clock left in the rows, and housekeeping over many rows.
+
+use bytes::Bytes;
+use ozone_common::env::Clock;
+use ozone_proto::om::v1::{self as om, om_request::Op};
+use parking_lot::Mutex;
+
+use super::service_test::{Setup, address, setup};
+use crate::background::{Step, grant_expiry, housekeeping, key_purge};
+use crate::core::command::Command;
+use crate::core::time_repair::{Lifetimes, TABLES, plan};
+use crate::log::Log;
+use crate::tables::upload;
+
+const DAY_MS: u64 = 86_400_000;
+
+async fn initiate(setup: &Setup, key: String) {
+    let initiate = om::InitiateUpload { bucket: address(), key: key.into(), ..Default::default() };
+    setup.call(Op::InitiateUpload(initiate)).await.unwrap();
+}
+
+/// Repairs all tables, and returns how many rows of each needed it.
+async fn repair(setup: &Setup) -> Vec<usize> {
+    let config = &setup.om.config;
+    let lifetimes =
+        Lifetimes { read_token_ms: config.read_token_life.as_millis(), grant_ms: config.grant_life.as_millis() };
+    let mut counts = Vec::new();
+    for table in TABLES {
+        let (repair, _) = plan(&*setup.om.log.store(), table, b"", setup.clock.now_ms(), lifetimes).unwrap();
+        counts.push(repair.keys.len());
+        setup.om.log.propose_internal(Command::RepairTimes(repair)).await.unwrap();
+    }
+    counts
+}
+
+#[tokio::test]
+async fn deadlines_in_the_future_move_back_and_keep_their_usual_delay() {
+    let setup = setup(1000, |_| ());
+    setup.bucket().await;
+    let now_ms = setup.clock.now_ms();
+    setup.clock.jump_to(now_ms + 400 * DAY_MS);
+    let grant = setup.grant(4).await;
+    for at in 0..2 {
+        setup.put("k", &grant, at).await.unwrap();
+    }
+    initiate(&setup, "u".to_owned()).await;
+    assert_eq!(repair(&setup).await, [0; 7], "nothing is in the future yet");
+
+    setup.clock.jump_to(now_ms);
+    assert_eq!(repair(&setup).await, [0, 0, 1, 1, 0, 1, 0]);
+    assert_eq!(repair(&setup).await, [0; 7]);
+    let (store, config) = (setup.om.log.store(), &setup.om.config);
+    let freed_ms = now_ms + config.read_token_life.as_millis();
+    assert_eq!(key_purge::plan(&*store, freed_ms - 1).unwrap().blocks, 0);
+    assert_eq!(key_purge::plan(&*store, freed_ms).unwrap().blocks, 1);
+    assert_eq!(grant_expiry::plan(&*store, now_ms).unwrap().1, Some(now_ms + config.grant_life.as_millis()));
+    assert_eq!(setup.get("k", false).await.unwrap().blocks.len(), 1);
+}
+
+#[tokio::test]
+async fn one_pass_of_housekeeping_aborts_all_old_uploads_and_no_new_one() {
+    let setup = setup(1000, |config| config.upload_life = ozone_common::config::TimeSpan::secs(3600));
+    setup.bucket().await;
+    for number in 0..200 {
+        initiate(&setup, format!("{number:03}")).await;
+    }
+    setup.clock.advance(DAY_MS);
+    initiate(&setup, "100 new".to_owned()).await;
+    let (pass, mut steps) = (Mutex::new(housekeeping::Pass::START), 1);
+    while housekeeping::step(&setup.om, &pass).await.unwrap() == Step::Again {
+        steps += 1;
+    }
+    let store = setup.om.log.store();
+    let rows = store.scan_prefix(upload::TABLE, b"", std::ops::Bound::Unbounded).unwrap();
+    let left: Vec<Bytes> = rows.map(|row| Bytes::from(upload::split(&row.unwrap().0).unwrap().1.to_vec())).collect();
+    assert_eq!((left, steps), (vec![Bytes::from("100 new")], 4));
+}
