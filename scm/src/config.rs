@@ -45,7 +45,7 @@ pub struct Config {
     pub suspect_for: TimeSpan,
     /// Size at which a container takes no more blocks.
     pub container_size: ByteSize,
-    /// Open containers per replication at least; more where there are more datanodes.
+    /// Open containers per replication at least; more if there are more disks.
     pub open_containers: usize,
     /// How long blocks handed out may stay unwritten before their container is closed. Longer than the OM's grants live.
     pub spent_close_after: TimeSpan,

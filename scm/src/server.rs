@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::config::Config;
-use crate::execute::{closer, deleter, packer, replicator, topology};
+use crate::execute::{closer, deleter, packer, refill, replicator, topology};
 use crate::executor::ScmExecutor;
 use crate::leading;
 use crate::log::{SharedLog, Wakeups};
@@ -245,6 +245,7 @@ pub(crate) async fn serve(
     tasks.spawn(deleter::run(scm.clone(), shutdown.clone()));
     tasks.spawn(replicator::run(scm.clone(), shutdown.clone()));
     tasks.spawn(packer::run(scm.clone(), shutdown.clone()));
+    tasks.spawn(refill::run(scm.clone(), shutdown.clone()));
     tasks.spawn(topology::run(scm.clone(), shutdown.clone()));
     let status = status_http::serve(http, ready(scm.clone()), shutdown.clone());
     tasks.spawn(async move {

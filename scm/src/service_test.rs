@@ -194,6 +194,55 @@ async fn safe_mode_holds_allocation_until_nodes_register_and_a_retried_call_gets
     scm.stop().await;
 }
 
+#[tokio::test]
+async fn a_refusal_names_the_numbers_and_says_whether_to_wait() {
+    use ozone_common::RetryClass::{Never, Same};
+    let scm = start(Config { stale_after: TimeSpan::secs(1), ..config() }, None).await;
+    let nodes = three_nodes(&scm).await;
+    let om = scm.om();
+    let refusal = async |replication: &str, exclude: &[u8]| {
+        let request = wire::AllocateBlocks {
+            replication: replication.into(),
+            count: 1,
+            max_block_length: 1 << 20,
+            exclude: exclude.iter().map(|n| vec![*n; 16].into()).collect(),
+            ..Default::default()
+        };
+        om.call(scm_request::Op::AllocateBlocks(request)).await.err()
+    };
+    let expect = async |replication: &str, exclude: &[u8], retry, text: &str| {
+        let fits = |error: Error| (error.retry, error.retry_after_ms) == (retry, None) && error.message.contains(text);
+        until(text, || async { refusal(replication, exclude).await.is_some_and(fits) }).await;
+    };
+    let all = beating(&nodes);
+    expect("rs-3-2-1024k", &[], Never, "needs 5 datanodes; 3 are known, 3 healthy").await;
+    expect("THREE", &[1, 2], Same, "needs 2 datanodes; 3 are known, 3 healthy, 2 excluded").await;
+    drop(all);
+    let _one = beating(&nodes[..1]);
+    expect("THREE", &[], Never, "needs 2 datanodes; 3 are known, 1 healthy").await;
+    expect("xor-2-1-1024k", &[], Same, "needs 3 datanodes; 3 are known, 1 healthy").await;
+    scm.stop().await;
+}
+
+#[tokio::test]
+async fn one_allocation_reaches_as_many_replicas_as_there_are_disks() {
+    let scm = start(Config { stale_after: TimeSpan::secs(50), ..config() }, None).await;
+    let nodes = three_nodes(&scm).await;
+    for node in &nodes {
+        node.send(NodeReport { volumes: vec![empty_report().volumes.remove(0); 8], ..empty_report() }).await;
+    }
+    let om = scm.om();
+    until("all disks are known", || async { om.nodes().await.iter().all(|node| node.volumes.len() == 8) }).await;
+    let ranges = om.allocate(16).await.unwrap();
+    assert_eq!(ranges.iter().map(|range| range.count).collect::<Vec<_>>(), [2; 8]);
+    let containers = vec![ranges[0].container, 999];
+    let located = om.call(scm_request::Op::LocateContainers(wire::GetContainers { containers })).await;
+    let Ok(scm_response::Op::Containers(list)) = located else { panic!("{located:?}") };
+    assert_eq!(list.containers.len(), 1, "an unknown container is left out");
+    assert_eq!(list.containers[0].members, ranges[0].replicas);
+    scm.stop().await;
+}
+
 /// A thousand datanodes have gigabytes to tell after a start of the SCM.
 #[tokio::test]
 async fn a_datanode_that_waits_for_its_turn_keeps_what_it_has_to_tell_and_is_not_silent() {

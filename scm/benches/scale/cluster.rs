@@ -80,6 +80,7 @@ impl Cluster {
             opened_ms: 1_790_000_000_000 + id.get(),
             spent_ms: 1_790_000_100_000 + id.get(),
             reported: true,
+            large_blocks: false,
         }
     }
 

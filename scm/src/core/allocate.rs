@@ -1,7 +1,9 @@
 //! Block ranges out of open containers.
 //!
-//! A container is spent when its reserved bytes reach its size or its local numbers run out; it exceeds its size by one block at most. Ids are
-//! handed out once: `next_local` and the container sequence change in the same batch as the answer.
+//! A container is spent when its reserved bytes reach its size or its local numbers run out. Block ids are allocated
+//! once: `next_local` and the container sequence change in the same batch as the response.
+
+use std::collections::BTreeMap;
 
 use ozone_common::id::{ContainerId, DatanodeId};
 use ozone_common::{Error, ErrorCode};
@@ -22,6 +24,7 @@ pub(super) fn allocate_blocks(view: &dyn Read, stamp: Stamp, request: AllocateBl
     let mut candidates: Vec<(Container, Option<Container>)> =
         container::in_phase(view, Phase::Filling, Some(request.replication))?
             .into_iter()
+            .filter(|container| container.large_blocks == request.large_blocks)
             .filter(|container| container.locals_left() > 0 && usable(&container.members, &request))
             .map(|container| (container.clone(), Some(container)))
             .collect();
@@ -41,7 +44,8 @@ pub(super) fn allocate_blocks(view: &dyn Read, stamp: Stamp, request: AllocateBl
         return Ok(Outcome::refuse(Error::new(ErrorCode::InsufficientDatanodes, text)));
     }
     // Requests take turns, so that containers on different nodes fill evenly.
-    let turn = (stamp.sequence % candidates.len() as u64) as usize;
+    let stripe = request.stripe.clamp(1, candidates.len());
+    let turn = (stamp.sequence.wrapping_mul(stripe as u64) % candidates.len() as u64) as usize;
     candidates.rotate_left(turn);
 
     let share = request.reserve_bytes.div_ceil(request.count.into()).max(1);
@@ -54,7 +58,8 @@ pub(super) fn allocate_blocks(view: &dyn Read, stamp: Stamp, request: AllocateBl
             }
         }
         let (container, _) = &mut candidates[index];
-        let (first_local, count) = take(container, left, share, request.container_size, stamp.now_ms);
+        let portion = left.div_ceil(stripe.saturating_sub(index).max(1) as u32);
+        let (first_local, count) = take(container, portion, share, request.container_size, stamp.now_ms);
         left -= count;
         index += 1;
         let replicas = match members(view, container)? {
@@ -72,6 +77,16 @@ pub(super) fn allocate_blocks(view: &dyn Read, stamp: Stamp, request: AllocateBl
         Sequence::Container.set(&mut rows, last_id);
     }
     Ok(Outcome::done(rows, Reply::Allocated(ranges)))
+}
+
+/// Replaces the reservations of spent containers with the bytes that they really hold.
+pub(super) fn refill(view: &dyn Read, used: Vec<(ContainerId, u64)>) -> Result<Outcome> {
+    let used: BTreeMap<ContainerId, u64> = used.into_iter().collect();
+    let ids: Vec<ContainerId> = used.keys().copied().collect();
+    super::container::change(view, &ids, |container| {
+        let reserved_bytes = *used.get(&container.id)?;
+        container.can_refill().then(|| Container { reserved_bytes, spent_ms: 0, ..container.clone() })
+    })
 }
 
 /// Whether blocks may be written on these members: all usable, and as many as can be had.
@@ -92,6 +107,7 @@ fn open_container(id: ContainerId, members: Vec<DatanodeId>, request: &AllocateB
         opened_ms: stamp.now_ms,
         spent_ms: 0,
         reported: false,
+        large_blocks: request.large_blocks,
     }
 }
 

@@ -30,6 +30,11 @@ pub enum Command {
         /// Which.
         containers: Vec<ContainerId>,
     },
+    /// Spent containers allocate blocks again; others are left alone.
+    RefillContainers {
+        /// The containers, each with the bytes that its fullest replica reported.
+        containers: Vec<(ContainerId, u64)>,
+    },
     /// A node is dead: containers not yet closed go on without it where enough members remain, and take no more blocks in any case.
     DropMember {
         /// Who.
@@ -130,4 +135,8 @@ pub struct AllocateBlocks {
     pub container_size: u64,
     /// How many containers of this replication should be open at least.
     pub open_target: usize,
+    /// Number of containers that the blocks are spread over, if that many are open.
+    pub stripe: usize,
+    /// Selects containers by [`crate::tables::container::Container::large_blocks`].
+    pub large_blocks: bool,
 }

@@ -119,7 +119,8 @@ pub fn check_step(
         broken("a spent or closing container gives out nothing", {
             new.next_local == old.next_local || (old.state == ContainerState::Open && old.spent_ms == 0)
         });
-        broken("reservations only grow", new.reserved_bytes >= old.reserved_bytes);
+        let is_refilled = old.can_refill() && new.spent_ms == 0;
+        broken("reservations shrink only by a refill", new.reserved_bytes >= old.reserved_bytes || is_refilled);
         broken("a reported container stays one", new.reported || !old.reported);
         broken("a container keeps its replication", new.replication == old.replication);
     }

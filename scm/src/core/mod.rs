@@ -103,6 +103,7 @@ fn run(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcome> {
             container::report_failed_replicas(view, container, epoch, &failed)
         }
         Command::CloseContainers { containers } => container::close(view, &containers),
+        Command::RefillContainers { containers } => allocate::refill(view, containers),
         Command::DropMember { node, containers } => container::drop_member(view, node, &containers),
         Command::MarkClosed { containers } => container::mark_closed(view, containers),
         Command::SetMembers { containers } => container::set_members(view, containers),

@@ -103,6 +103,7 @@ enum Step {
     Allocate { replication: Replication, count: u32, reserve: u64, usable: Vec<u8>, spots: Vec<(u8, u8, u8)> },
     Fail { container: u64, epoch_back: u32, failed: Vec<u8> },
     Close { containers: Vec<u64> },
+    Refill { container: u64, used: u64 },
     Drop { node: u8 },
     MarkClosed { container: u64, reporters: Vec<u8> },
     MarkReported { container: u64 },
@@ -132,6 +133,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         4 => (container.clone(), 0..3u32, prop::collection::vec(1..=NODES, 0..3))
             .prop_map(|(container, epoch_back, failed)| Step::Fail { container, epoch_back, failed }),
         1 => prop::collection::vec(1..8u64, 0..3).prop_map(|containers| Step::Close { containers }),
+        1 => (container.clone(), 0..900u64).prop_map(|(container, used)| Step::Refill { container, used }),
         1 => node.prop_map(|node| Step::Drop { node }),
         3 => (container.clone(), nodes()).prop_map(|(container, reporters)| Step::MarkClosed { container, reporters }),
         1 => container.clone().prop_map(|container| Step::MarkReported { container }),
@@ -205,6 +207,8 @@ fn step(machine: &mut Machine, promised: &mut Promised, step: &Step) {
                 placements: placements.collect(),
                 container_size: 1000,
                 open_target: 2,
+                stripe: spots.len(),
+                large_blocks: false,
                 usable: usable.into_iter().filter(|id| known.contains(id)).collect(),
             };
             let allowed = request.usable.clone();
@@ -256,6 +260,10 @@ fn step(machine: &mut Machine, promised: &mut Promised, step: &Step) {
                     assert!(known, "{error}");
                 }
             }
+        }
+        Step::Refill { container, used } => {
+            let containers = vec![(ContainerId::new(*container).unwrap(), *used)];
+            machine.run(Command::RefillContainers { containers }).reply.unwrap();
         }
         Step::Close { containers } => {
             let containers: Vec<_> = containers.iter().map(|id| ContainerId::new(*id).unwrap()).collect();
@@ -384,6 +392,8 @@ fn allocate(machine: &mut Machine, members: &[u8], count: u32, reserve_bytes: u6
         placements: vec![ids(members); 4],
         container_size: 1000,
         open_target: 2,
+        stripe: 1,
+        large_blocks: false,
     }))
 }
 
@@ -422,6 +432,67 @@ fn two_containers_take_turns_and_are_spent_by_reservation() {
         "its blocks are yet to be written"
     );
     assert!(!ranges(allocate(&mut machine, &[1, 2, 3], 1, 1)).iter().any(|range| range.container.spent_ms > 0));
+}
+
+fn request(replication: Replication, count: u32, open_target: usize, stripe: usize) -> AllocateBlocks {
+    AllocateBlocks {
+        replication,
+        count,
+        reserve_bytes: count.into(),
+        usable: ids(&[1, 2, 3]),
+        placements: vec![ids(&[1, 2, 3][..replication.replicas()]); open_target],
+        container_size: 1000,
+        open_target,
+        stripe,
+        large_blocks: false,
+    }
+}
+
+#[test]
+fn allocations_are_striped_evenly_and_reach_every_open_container() {
+    let mut machine = three_nodes();
+    let mut used = BTreeSet::new();
+    for _ in 0..3 {
+        let found = ranges(machine.run(Command::AllocateBlocks(request(Replication::THREE, 10, 12, 4))));
+        assert_eq!(found.iter().map(|range| range.count).collect::<Vec<_>>(), [3, 3, 2, 2]);
+        used.extend(found.iter().map(|range| range.container.id));
+    }
+    assert_eq!(used.len(), 12);
+}
+
+#[test]
+fn a_refilled_container_allocates_new_ids_and_a_closing_one_is_not_refilled() {
+    let mut machine = three_nodes();
+    let spend = |machine: &mut Machine| {
+        ranges(machine.run(Command::AllocateBlocks(request(Replication::THREE, 1000, 1, 1)))).remove(0)
+    };
+    let id = spend(&mut machine).container.id;
+    let refill = Command::RefillContainers { containers: vec![(id, 70)] };
+    machine.run(refill.clone()).reply.unwrap();
+    let again = spend(&mut machine);
+    assert_eq!((again.container.id, again.first_local, again.count), (id, 1001, 930));
+    machine.run(Command::CloseContainers { containers: vec![id] }).reply.unwrap();
+    assert!(machine.run(refill).rows.is_empty());
+}
+
+#[test]
+fn large_blocks_in_copies_get_their_own_containers_and_are_never_packed() {
+    let mut machine = three_nodes();
+    let copies = "xor-2-1-1024k".parse::<Replication>().unwrap().small();
+    let mut allocate = |large_blocks| {
+        let request = AllocateBlocks { large_blocks, ..request(copies, 1, 1, 1) };
+        ranges(machine.run(Command::AllocateBlocks(request)))[0].container.id
+    };
+    let (small, large) = (allocate(false), allocate(true));
+    assert_ne!(small, large);
+    assert_eq!((allocate(false), allocate(true)), (small, large));
+    machine.run(Command::CloseContainers { containers: vec![small, large] }).reply.unwrap();
+    let containers = vec![(small, ids(&[1, 2])), (large, ids(&[1, 2]))];
+    machine.run(Command::MarkClosed { containers }).reply.unwrap();
+    let resting = container::in_phase(&machine.store, container::Phase::Resting, None).unwrap();
+    assert_eq!(resting.iter().map(|container| container.id).collect::<Vec<_>>(), [small]);
+    let pack = Command::BeginPacking { container: large, members: ids(&[1, 2, 3]), without: 0, clean_through: 0 };
+    assert_eq!(machine.run(pack).reply.unwrap_err().code, ErrorCode::InvalidArgument);
 }
 
 #[test]
@@ -517,6 +588,8 @@ fn packed_blocks_are_read_somewhere_until_the_last_is_deleted() {
         placements: vec![ids(&[1, 2])],
         container_size: 1000,
         open_target: 1,
+        stripe: 1,
+        large_blocks: false,
     });
     let id = ranges(machine.run(allocate))[0].container.id;
     let close = |machine: &mut Machine, id| {

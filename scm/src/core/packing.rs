@@ -45,6 +45,9 @@ pub(super) fn begin(
     if matches!(container.replication.redundancy, Redundancy::EcPacked(_)) {
         return Ok(wrong_id(id));
     }
+    if container.large_blocks {
+        return Ok(Outcome::refuse(Error::invalid(format!("container {id} holds large blocks and cannot be packed"))));
+    }
     let before = packing::get(view, id)?;
     let from = match before {
         None if has_deletes(view, id, clean_through)? => return Ok(moved_on(id)),
@@ -85,6 +88,7 @@ pub(super) fn begin(
         // It hands out no blocks.
         spent_ms: stamp.now_ms.max(1),
         reported: false,
+        large_blocks: false,
     };
     let nodes = match members(view, &into)? {
         Ok(nodes) => nodes,

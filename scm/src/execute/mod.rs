@@ -10,6 +10,7 @@ pub mod packer;
 mod pending_deletes;
 pub mod queue;
 pub mod reconcile;
+pub mod refill;
 pub mod relocation;
 pub mod replicator;
 #[cfg(test)]

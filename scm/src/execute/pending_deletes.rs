@@ -98,6 +98,7 @@ mod tests {
                 opened_ms: 1,
                 spent_ms: 1,
                 reported: true,
+                large_blocks: false,
             };
             container.put(&mut rows, None);
         }

@@ -40,6 +40,7 @@ fn container(replication: Replication, members: std::ops::RangeInclusive<u8>) ->
         opened_ms: 1,
         spent_ms: 1,
         reported: true,
+        large_blocks: false,
     }
 }
 

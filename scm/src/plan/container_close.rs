@@ -216,6 +216,7 @@ mod tests {
             opened_ms: 1,
             spent_ms,
             reported: true,
+            large_blocks: false,
         }
     }
 

@@ -187,6 +187,7 @@ mod tests {
             opened_ms: 1,
             spent_ms: 1,
             reported: true,
+            large_blocks: false,
         };
         let holder = |(n, replica): (u8, &Known)| Holder {
             node: node(n),
@@ -259,6 +260,7 @@ mod tests {
             opened_ms: 1,
             spent_ms: 1,
             reported: true,
+            large_blocks: false,
         };
         let dead = BTreeSet::new();
         let others = [(node(2), true), (node(3), true)];

@@ -1,5 +1,6 @@
 //! Decisions as pure functions of facts: tested by properties, recomputed rather than remembered.
 
+pub mod allocation;
 pub mod container_close;
 pub mod leaving;
 pub mod placement;

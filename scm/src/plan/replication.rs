@@ -284,6 +284,7 @@ mod tests {
             opened_ms: 1,
             spent_ms: 1,
             reported: true,
+            large_blocks: false,
         }
     }
 

@@ -21,7 +21,7 @@ use crate::tables::node::{self, Node};
 use crate::tables::packing;
 
 /// LIMIT: containers in one answer.
-const CONTAINERS_MAX: usize = 1000;
+pub(super) const CONTAINERS_MAX: usize = 1000;
 /// LIMIT: containers looked at for one answer.
 const LOOKED_AT_MAX: usize = 10_000;
 
@@ -30,7 +30,11 @@ pub(super) fn nodes(scm: &Scm) -> Result<BTreeMap<DatanodeId, Node>> {
     Ok(all.into_iter().map(|node| (node.id, node)).collect())
 }
 
-fn info(scm: &Scm, nodes: &BTreeMap<DatanodeId, Node>, container: &Container) -> Result<wire::ContainerInfo> {
+pub(super) fn info(
+    scm: &Scm,
+    nodes: &BTreeMap<DatanodeId, Node>,
+    container: &Container,
+) -> Result<wire::ContainerInfo> {
     let members: Vec<Node> = container.members.iter().filter_map(|id| nodes.get(id).cloned()).collect();
     let mut info = container_info(container, &members);
     let seen = scm.seen.lock();

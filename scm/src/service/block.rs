@@ -8,11 +8,10 @@ use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::convert::{container_id, datanode_id};
 use ozone_proto::scm::v1 as wire;
 
-use crate::core::{self, Command};
+use crate::core::Command;
 use crate::log::Call;
-use crate::plan::placement::{Candidate, RETRY_AFTER_MS, place};
-use crate::scm::{Scm, storage};
-use crate::tables::container::{self, Phase};
+use crate::plan::placement::RETRY_AFTER_MS;
+use crate::scm::Scm;
 use crate::tables::deleted_block::Range;
 
 /// LIMIT: blocks in one allocation.
@@ -21,8 +20,6 @@ const BLOCKS_MAX: u32 = 1 << 16;
 const NODES_MAX: usize = 1024;
 /// LIMIT: containers and ranges in one delete request: more than a command of the OM can free.
 const DELETE_RANGES_MAX: usize = 1_000_000;
-/// Containers that one allocation may open beyond the target, or in place of those that cannot be used now.
-const SPARE_PLACEMENTS: usize = 2;
 
 fn datanode_ids(ids: &[Bytes]) -> Result<Vec<DatanodeId>> {
     if ids.len() > NODES_MAX {
@@ -57,24 +54,7 @@ fn prepare_allocate(scm: &Scm, request: &wire::AllocateBlocks) -> Result<Command
     }
     let exclude = datanode_ids(&request.exclude)?;
     check_safe_mode(scm)?;
-    let usable = scm.usable(replication, &exclude)?.map_err(Error::from)?;
-    let most = u64::from(request.count) * request.max_block_length;
-    let reserve_bytes = if request.reserve_bytes == 0 { most } else { request.reserve_bytes.min(most) };
-    // What each of its replicas takes of them.
-    let reserve_bytes = reserve_bytes.div_ceil(replication.readable_from() as u64);
-    // At least as many open containers as it takes to keep every node busy.
-    let open_target = scm.config.open_containers.max(usable.len().div_ceil(replication.replicas()));
-    let open = container::count(&*scm.log.store(), Phase::Filling, replication).map_err(storage)?;
-    let placements = placements(scm, replication, usable.clone(), open_target.saturating_sub(open) + SPARE_PLACEMENTS);
-    Ok(Command::AllocateBlocks(core::AllocateBlocks {
-        replication,
-        count: request.count,
-        reserve_bytes,
-        placements,
-        usable: usable.into_iter().map(|node| node.id).collect(),
-        container_size: scm.config.container_size.get(),
-        open_target,
-    }))
+    super::allocate::command(scm, replication, request, &exclude)
 }
 
 fn check_safe_mode(scm: &Scm) -> Result<()> {
@@ -91,18 +71,6 @@ fn check_safe_mode(scm: &Scm) -> Result<()> {
         Error::new(ErrorCode::SafeMode, format!("no blocks are handed out in safe mode; {}", waiting.join("; ")));
     error.retry_after_ms = Some(RETRY_AFTER_MS);
     Err(error)
-}
-
-fn placements(scm: &Scm, replication: Replication, mut nodes: Vec<Candidate>, count: usize) -> Vec<Vec<DatanodeId>> {
-    let mut draw = |n| scm.env.rng.below(n);
-    let mut one = || {
-        let members = place(replication, &nodes, &mut draw);
-        for node in nodes.iter_mut().filter(|node| members.contains(&node.id)) {
-            node.open_replicas += 1;
-        }
-        members
-    };
-    (0..count).map(|_| one()).collect()
 }
 
 pub(super) async fn report_failed_replicas(

@@ -15,7 +15,7 @@ use ozone_proto::scm::v1::{Empty, ScmRequest, ScmResponse, scm_request::Op, scm_
 use ozone_rpc::session::{CallHandler, IncomingCall, Peer};
 use prost::Message;
 
-use super::{admin, block, nodes, steer};
+use super::{admin, block, locate, nodes, steer};
 use crate::log::Call;
 use crate::rollback::{self, calls as marks};
 use crate::scm::Scm;
@@ -51,6 +51,7 @@ fn describe(op: &Op) -> (&'static str, Needs) {
         Op::AcceptRollback(_) => ("ACCEPT_ROLLBACK", Needs::Admin),
         Op::GetReplicas(_) => ("GET_REPLICAS", Needs::Anyone),
         Op::GetContainers(_) => ("GET_CONTAINER", Needs::Anyone),
+        Op::LocateContainers(_) => ("LOCATE_CONTAINER", Needs::Anyone),
         Op::SafeModeStatus(_) => ("IN_SAFE_MODE", Needs::Anyone),
         Op::ListNodes(_) => ("LIST_NODE", Needs::Anyone),
         Op::ListContainers(_) => ("LIST_CONTAINER", Needs::Anyone),
@@ -94,7 +95,7 @@ impl Calls {
         let op =
             request.op.ok_or_else(|| Error::new(ErrorCode::NotSupported, "this SCM does not know the operation"))?;
         let (name, needs) = describe(&op);
-        if !matches!(op, Op::Status(_) | Op::Group(_)) {
+        if !matches!(op, Op::Status(_) | Op::Group(_) | Op::LocateContainers(_)) {
             // Before anything is judged by what was seen here. Nothing is audited: the leader will.
             self.require_leader().await?;
         }
@@ -155,6 +156,9 @@ impl Calls {
             Op::QueueDeletes(request) => block::queue_deletes(scm, id, &marks::without_unrecorded(scm, request)?).await,
             Op::GetContainers(request) => {
                 admin::get_containers(scm, &request).await.map(scm_response::Op::Containers).map(encode)
+            }
+            Op::LocateContainers(request) => {
+                locate::locate(scm, &request).map(scm_response::Op::Containers).map(encode)
             }
             Op::SafeModeStatus(_) => Ok(encode(scm_response::Op::SafeMode(admin::safe_mode(scm)))),
             Op::ExitSafeMode(_) => Ok(encode(scm_response::Op::SafeMode(admin::exit_safe_mode(scm)))),

@@ -76,6 +76,7 @@ fn samples() -> Vec<Op> {
         Op::CompareMarks(wire::CompareMarks::default()),
         Op::RollbackStatus(wire::RollbackStatus {}),
         Op::AcceptRollback(wire::AcceptRollback { scm: false, datanodes: true }),
+        Op::LocateContainers(wire::GetContainers { containers: vec![1, 2] }),
         Op::ReportFailedReplicas(wire::ReportFailedReplicas {
             marks: None,
             container: 1,

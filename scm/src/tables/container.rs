@@ -89,7 +89,7 @@ pub struct Container {
     pub epoch: u32,
     /// Who holds it under this epoch, in pipeline order.
     pub members: Vec<DatanodeId>,
-    /// Bytes that holders of its block ranges may write in total.
+    /// Bytes that its allocated blocks are expected to take on a replica.
     pub reserved_bytes: u64,
     /// The next block's local number, from 1; all below were handed out.
     pub next_local: u32,
@@ -99,6 +99,9 @@ pub struct Container {
     pub spent_ms: u64,
     /// Whether a replica of it was ever reported: one that never was may not exist anywhere, and nobody waits for it.
     pub reported: bool,
+    /// Whether this `EC-SMALL` container holds large blocks, written while too few datanodes were available for
+    /// shards. Such blocks do not fit a packing group, so the container keeps its full copies.
+    pub large_blocks: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -121,6 +124,8 @@ struct Stored {
     spent_ms: u64,
     #[prost(bool, tag = "9")]
     reported: bool,
+    #[prost(bool, tag = "80")]
+    large_blocks: bool,
 }
 
 impl Container {
@@ -139,6 +144,12 @@ impl Container {
         (LOCAL_MAX + 1).saturating_sub(self.next_local)
     }
 
+    /// Returns whether the container is spent, but could allocate blocks again if it has free space.
+    pub(crate) fn can_refill(&self) -> bool {
+        let is_packed = matches!(self.replication.redundancy, Redundancy::EcPacked(_));
+        self.phase() == Some(Phase::Spent) && self.locals_left() > 0 && !is_packed
+    }
+
     /// Its replicas are to be removed from now on.
     pub(crate) fn begin_to_delete(&self, now_ms: u64) -> Self {
         Self { state: ContainerState::Deleting, spent_ms: now_ms.max(1), ..self.clone() }
@@ -150,6 +161,7 @@ impl Container {
             ContainerState::Open => Some(Phase::Spent),
             ContainerState::Closing => Some(Phase::Closing),
             ContainerState::Deleting => Some(Phase::Deleting),
+            ContainerState::Closed if self.large_blocks => None,
             ContainerState::Closed if matches!(self.replication.redundancy, Redundancy::EcSmall(_)) => {
                 Some(Phase::Resting)
             }
@@ -175,6 +187,7 @@ impl Container {
             opened_ms: self.opened_ms,
             spent_ms: self.spent_ms,
             reported: self.reported,
+            large_blocks: self.large_blocks,
         }
         .encode_to_vec()
     }
@@ -196,6 +209,7 @@ impl Container {
             opened_ms: stored.opened_ms,
             spent_ms: stored.spent_ms,
             reported: stored.reported,
+            large_blocks: stored.large_blocks,
         })
     }
 

@@ -76,6 +76,7 @@ mod tests {
             opened_ms: 1_700_000_000_000,
             spent_ms: 0,
             reported: true,
+            large_blocks: false,
         }
     }
 

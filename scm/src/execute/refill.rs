@@ -1,0 +1,107 @@
+//! Returns unused reservations to spent containers, so that containers fill to their size.
+//!
+//! A reservation is an estimate: blocks can be smaller than expected, and block ids can stay unused. If the replicas of
+//! a spent container still report much free space after a while, the container allocates blocks again. Block ids that
+//! are used later still are harmless, because a container closes when a replica reaches the container size.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ozone_common::id::ContainerId;
+use ozone_common::telemetry::RateLimit;
+use ozone_common::{ErrorCode, Result};
+use tokio_util::sync::CancellationToken;
+
+use crate::core::Command;
+use crate::scm::{Scm, storage};
+use crate::tables::container::{self, Container, Phase};
+
+const INTERVAL: Duration = Duration::from_secs(5);
+/// Time for the last allocated blocks to be written and reported.
+const SETTLE_MS: u64 = 30_000;
+/// A container that holds at least this percentage of its size stays spent.
+const FULL_PERCENT: u64 = 90;
+/// LIMIT: containers in one command.
+const BATCH_MAX: usize = 1000;
+
+/// Runs until shutdown.
+pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
+    let work = async {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            if let Err(error) = tick(&scm).await
+                && error.code != ErrorCode::NotLeader
+            {
+                static LIMIT: RateLimit = RateLimit::every_ms(10_000);
+                if let Some(held_back) = LIMIT.pass() {
+                    tracing::warn!(%error, held_back, "failed to refill spent containers; retrying");
+                }
+            }
+        }
+    };
+    shutdown.run_until_cancelled(work).await;
+}
+
+async fn tick(scm: &Scm) -> Result<()> {
+    if scm.leadership.now().is_none() || scm.seen.lock().safe_mode.is_on() {
+        return Ok(());
+    }
+    let (now_ms, size) = (scm.env.clock.now_ms(), scm.config.container_size.get());
+    let mut found: Vec<(ContainerId, u64)> = Vec::new();
+    for container in container::in_phase(&*scm.log.store(), Phase::Spent, None).map_err(storage)? {
+        let reported = scm.seen.lock().replicas.get(container.id).map(|(_, replica)| replica.used).max();
+        found.extend(plan(&container, reported, now_ms, size).map(|used| (container.id, used)));
+    }
+    for containers in found.chunks(BATCH_MAX) {
+        scm.log.propose(None, Command::RefillContainers { containers: containers.to_vec() }).await?;
+    }
+    Ok(())
+}
+
+/// Returns the used bytes of a spent container if it should allocate blocks again.
+fn plan(container: &Container, reported: Option<u64>, now_ms: u64, size: u64) -> Option<u64> {
+    // Without a report, only a container that never had a replica is known to be empty.
+    let used = reported.or((!container.reported).then_some(0))?;
+    let has_settled = now_ms.saturating_sub(container.spent_ms) >= SETTLE_MS;
+    (container.can_refill() && has_settled && used < size / 100 * FULL_PERCENT).then_some(used)
+}
+
+#[cfg(test)]
+mod tests {
+    use ozone_common::id::LOCAL_MAX;
+    use ozone_common::replication::Replication;
+
+    use super::*;
+    use crate::tables::container::ContainerState;
+
+    #[test]
+    fn only_settled_containers_with_free_space_are_refilled() {
+        let spent = Container {
+            id: ContainerId::new(1).unwrap(),
+            state: ContainerState::Open,
+            replication: Replication::THREE,
+            epoch: 1,
+            members: Vec::new(),
+            reserved_bytes: 1000,
+            next_local: 9,
+            opened_ms: 1,
+            spent_ms: 5,
+            reported: true,
+            large_blocks: false,
+        };
+        let packed = "EC-PACKED/rs-3-2-1024k".parse().unwrap();
+        let settled = 5 + SETTLE_MS;
+        for (container, reported, now_ms, expected) in [
+            (spent.clone(), Some(899), settled, Some(899)),
+            (spent.clone(), Some(900), settled, None),
+            (spent.clone(), Some(70), settled - 1, None),
+            (spent.clone(), None, settled, None),
+            (Container { reported: false, ..spent.clone() }, None, settled, Some(0)),
+            (Container { next_local: LOCAL_MAX + 1, ..spent.clone() }, Some(70), settled, None),
+            (Container { replication: packed, ..spent.clone() }, Some(70), settled, None),
+            (Container { state: ContainerState::Closing, ..spent.clone() }, Some(70), settled, None),
+        ] {
+            assert_eq!(plan(&container, reported, now_ms, 1000), expected, "{container:?} {reported:?} {now_ms}");
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Prepares an allocation: validates the request, selects the usable datanodes and places new containers.
+
+use std::collections::BTreeMap;
+
+use ozone_common::id::DatanodeId;
+use ozone_common::limits::SMALL_BLOCK_MAX;
+use ozone_common::media::Media;
+use ozone_common::replication::{Redundancy, Replication};
+use ozone_common::{Error, ErrorCode, Result, RetryClass};
+use ozone_proto::scm::v1::{self as wire, DiskVolumeReport};
+
+use crate::core::{self, Command};
+use crate::plan::allocation::Capacity;
+use crate::plan::placement::{Candidate, Insufficient, place};
+use crate::scm::{Scm, storage};
+use crate::tables::container::{self, Phase};
+use crate::tables::{node, operation};
+
+/// Containers that one allocation may open beyond the target, to replace those that it spends.
+const SPARE_PLACEMENTS: usize = 2;
+/// Placement compares open replicas per disk, multiplied by this to stay an integer.
+const LOAD_SCALE: usize = 1 << 10;
+
+/// Builds the command for a validated request.
+pub(super) fn command(
+    scm: &Scm,
+    replication: Replication,
+    request: &wire::AllocateBlocks,
+    exclude: &[DatanodeId],
+) -> Result<Command> {
+    let usable = match scm.usable(replication, exclude)? {
+        Ok(usable) => usable,
+        Err(insufficient) => return Err(refusal(scm, insufficient)?),
+    };
+    let disks: BTreeMap<DatanodeId, usize> = {
+        let seen = scm.seen.lock();
+        let of = |id| seen.nodes.get(id).map_or(1, |node| disk_count(&node.volumes, replication.media));
+        usable.iter().map(|node| (node.id, of(node.id))).collect()
+    };
+    let capacity = Capacity {
+        disks: disks.values().sum(),
+        replicas: replication.replicas(),
+        open_min: scm.config.open_containers,
+        container_size: scm.config.container_size.get(),
+    };
+    let block_bytes = match request.reserve_bytes.div_ceil(request.count.into()) {
+        0 => request.max_block_length,
+        estimate => estimate.min(request.max_block_length),
+    };
+    // Each shard holds only its part of a block.
+    let block_bytes = block_bytes.div_ceil(replication.readable_from() as u64);
+    let count = capacity.count(request.count, block_bytes);
+    let large_blocks =
+        matches!(replication.redundancy, Redundancy::EcSmall(_)) && request.max_block_length > SMALL_BLOCK_MAX as u64;
+
+    let mut open = container::in_phase(&*scm.log.store(), Phase::Filling, Some(replication)).map_err(storage)?;
+    let members_min = replication.replicas().min(usable.len());
+    open.retain(|container| {
+        container.large_blocks == large_blocks
+            && container.members.len() >= members_min
+            && container.members.iter().all(|member| disks.contains_key(member))
+    });
+    // A large cluster reaches its target over several allocations, so a lightly used replication opens few containers.
+    let missing = capacity.open_target().saturating_sub(open.len()).min(capacity.stripe().max(capacity.open_min));
+    let members = open.iter().flat_map(|container| container.members.iter().copied());
+    let placements = placements(scm, replication, usable, &disks, members, missing + SPARE_PLACEMENTS);
+    Ok(Command::AllocateBlocks(core::AllocateBlocks {
+        replication,
+        count,
+        reserve_bytes: u64::from(count) * block_bytes,
+        placements,
+        container_size: capacity.container_size,
+        open_target: open.len() + missing,
+        stripe: capacity.stripe(),
+        large_blocks,
+        usable: disks.into_keys().collect(),
+    }))
+}
+
+/// Counts the disks of a datanode that a new replica can be put on; at least one.
+fn disk_count(volumes: &[DiskVolumeReport], media: Option<Media>) -> usize {
+    let working = volumes.iter().filter(|volume| !volume.failed && volume.available > 0);
+    let matching = working.clone().filter(|volume| media.is_some() && media == volume.media().into()).count();
+    if matching > 0 { matching } else { working.count().max(1) }
+}
+
+/// Chooses the members of `count` new containers. `open` yields a datanode once for each of its open replicas; it comes
+/// from the tables, because a container that was not written to yet has no reported replica.
+fn placements(
+    scm: &Scm,
+    replication: Replication,
+    mut nodes: Vec<Candidate>,
+    disks: &BTreeMap<DatanodeId, usize>,
+    open: impl Iterator<Item = DatanodeId>,
+    count: usize,
+) -> Vec<Vec<DatanodeId>> {
+    let add_replica = |nodes: &mut [Candidate], id: DatanodeId| {
+        if let Ok(at) = nodes.binary_search_by_key(&id, |node| node.id) {
+            nodes[at].open_replicas += LOAD_SCALE / disks[&id];
+        }
+    };
+    // Reported replicas include those of other replications, and only break ties.
+    open.for_each(|id| add_replica(&mut nodes, id));
+    let mut draw = |n| scm.env.rng.below(n);
+    let mut one = || {
+        let members = place(replication, &nodes, &mut draw);
+        members.iter().for_each(|id| add_replica(&mut nodes, *id));
+        members
+    };
+    (0..count).map(|_| one()).collect()
+}
+
+/// Builds the error for too few datanodes. Its retry fields tell the writer how to continue:
+///
+/// | Situation | Retry class | Delay hint | The writer |
+/// | --- | --- | --- | --- |
+/// | the SCM has just started and awaits datanodes | `Same` | set | waits until its deadline |
+/// | the writer excluded datanodes | `Same` | none | probes them, and waits briefly |
+/// | datanodes are down, and the blocks are erasure-coded | `Same` | none | writes full copies |
+/// | datanodes are down, or the cluster has too few | `Never` | none | fails at once |
+fn refusal(scm: &Scm, insufficient: Insufficient) -> Result<Error> {
+    let mut error = Error::from(insufficient);
+    if error.code != ErrorCode::InsufficientDatanodes {
+        return Ok(error);
+    }
+    let store = scm.log.store();
+    let leaving = operation::all(&*store).map_err(storage)?;
+    let mut registered = node::all(&*store).map_err(storage)?;
+    registered.retain(|node| !leaving.iter().any(|(id, operation)| *id == node.id && !operation.is_maintenance()));
+    let is_any_awaited = {
+        let seen = scm.seen.lock();
+        registered.iter().any(|node| seen.nodes.get(node.id).is_none())
+    };
+    let uptime = scm.env.clock.boot().saturating_sub(scm.started);
+    if uptime < scm.config.degraded_after.duration() || is_any_awaited && uptime < scm.config.stale_after.duration() {
+        return Ok(error);
+    }
+    error.retry_after_ms = None;
+    let Insufficient { replication, needed, healthy, .. } = insufficient;
+    if registered.len() < needed {
+        error.message += "; add datanodes, or use a replication that needs fewer";
+        return Ok(error.with_retry(RetryClass::Never));
+    }
+    error.message += "; `ozone admin datanode list` shows their state";
+    let is_final = healthy < needed && replication.scheme().is_none();
+    Ok(if is_final { error.with_retry(RetryClass::Never) } else { error })
+}

@@ -1,0 +1,28 @@
+//! Container locations from this member's own tables, so that reads continue while the SCM has no leader.
+//!
+//! The response can be stale. That is safe: a datanode refuses a block that it lacks, readers verify checksums, and the
+//! OM never replaces a location with one of a lower epoch.
+
+use ozone_common::{Error, Result};
+use ozone_proto::convert::container_id;
+use ozone_proto::scm::v1 as wire;
+
+use super::admin::{CONTAINERS_MAX, info, nodes};
+use crate::scm::{Scm, storage};
+use crate::tables::container;
+
+/// Describes the requested containers, leaving out those that this member does not know.
+pub(super) fn locate(scm: &Scm, request: &wire::GetContainers) -> Result<wire::ContainerList> {
+    let count = request.containers.len();
+    if count > CONTAINERS_MAX {
+        return Err(Error::invalid(format!("cannot locate {count} containers; the maximum is {CONTAINERS_MAX}")));
+    }
+    let (nodes, store) = (nodes(scm)?, scm.log.store());
+    let mut list = wire::ContainerList::default();
+    for id in &request.containers {
+        if let Some(container) = container::get(&*store, container_id(*id)?).map_err(storage)? {
+            list.containers.push(info(scm, &nodes, &container)?);
+        }
+    }
+    Ok(list)
+}
