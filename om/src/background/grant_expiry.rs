@@ -17,6 +17,10 @@ use crate::tables::grant::{self, GrantRow};
 
 /// LIMIT: grants ended by one command.
 const GRANTS_MAX: usize = 64;
+/// LIMIT: expired grants that one scan collects.
+const SCAN_MAX: usize = 1 << 16;
+/// The pause between scans is at least this multiple of a scan's duration.
+const SCAN_PAUSE_FACTOR: u64 = 50;
 /// Ends of grants are gathered over so long.
 const GRANULE_MS: u64 = 1000;
 
@@ -28,7 +32,7 @@ pub(crate) fn plan(view: &dyn Read, now_ms: u64) -> ozone_kvstore::Result<(Vec<G
         let row: GrantRow = decode(grant::TABLE, value)?;
         if row.expires_ms > now_ms {
             next = Some(next.map_or(row.expires_ms, |next| next.min(row.expires_ms)));
-        } else if over.len() < GRANTS_MAX {
+        } else if over.len() < SCAN_MAX {
             over.push(grant::split(&key)?);
         }
     }
@@ -45,16 +49,21 @@ pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {
         return Ok(Step::Idle);
     }
     let now_ms = om.now_ms();
-    let store = om.log.store();
+    let (store, started) = (om.log.store(), om.env.clock.boot());
     let (grants, next) = tokio::task::spawn_blocking(move || plan(&*store, now_ms))
         .await
         .map_err(|error| Error::internal(format!("planning was interrupted: {error}")))?
         .map_err(|error| crate::error::store(&error))?;
+    let pause_ms = om.env.clock.boot().saturating_sub(started).as_millis() as u64 * SCAN_PAUSE_FACTOR;
     if grants.is_empty() {
-        return Ok(next.map_or(Step::Idle, |next| Step::After(next - now_ms + GRANULE_MS)));
+        return Ok(next.map_or(Step::Idle, |next| Step::After((next - now_ms + GRANULE_MS).max(pause_ms))));
     }
-    let count = grants.len() as u64;
-    om.log.propose_internal(Command::ExpireGrants { grants }).await?;
-    om.metrics.expired_grants.increment(count);
+    for grants in grants.chunks(GRANTS_MAX) {
+        om.log.propose_internal(Command::ExpireGrants { grants: grants.to_vec() }).await?;
+        om.metrics.expired_grants.increment(grants.len() as u64);
+    }
+    if grants.len() < SCAN_MAX && pause_ms > 0 {
+        return Ok(Step::After(pause_ms));
+    }
     Ok(Step::Again)
 }

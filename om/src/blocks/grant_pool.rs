@@ -1,30 +1,45 @@
 //! Block ranges fetched ahead from the SCM, handed out to writers.
 //!
-//! A request is served from one container where possible, so that the small PUTs of one writer land in one container and its datanodes
-//! sync one file. Ids leave the pool once: those of a crashed OM are never used again and hold no bytes.
+//! The SCM stripes an allocation over as many containers as have disks of their own, and a grant is striped likewise. A
+//! cluster with few disks is served from one container, so that its datanodes sync one file. Ids leave the pool once:
+//! those of a crashed OM are never used again and hold no bytes.
+//!
+//! Before it serves a request, the pool checks with the SCM that its containers are still open.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use ozone_common::Error;
 use ozone_common::env::Clock;
 use ozone_common::id::ContainerId;
 use ozone_common::limits::SMALL_BLOCK_MAX;
 use ozone_common::replication::Replication;
-use ozone_proto::common::v1::BlockRange;
+use ozone_common::{Error, ErrorCode};
+use ozone_proto::common::v1::{Block, BlockRange};
 use ozone_proto::convert::container_id;
 use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
 use parking_lot::Mutex;
 
+use super::block_sizes::BlockSizes;
 use super::location_cache::{Location, LocationCache};
 use super::scm_client::{Scm, unexpected};
 use crate::tables::grant::GrantRange;
 
-/// Bytes that a block of the small class is reckoned to take in its container: most are far below their bound.
-const SMALL_RESERVE: u64 = 64 << 10;
-/// The same for large ones.
-const LARGE_RESERVE: u64 = 16 << 20;
+/// LIMIT: containers that one grant is striped over. Every commit decodes its grant's ranges.
+const STRIPE_MAX: usize = 16;
+/// A grant of small blocks gets at least this many ids in each container.
+const SMALL_RUN_MIN: u32 = 4;
+/// A fetch of large blocks lasts for at least this many grants of the size that caused it.
+const GRANTS_PER_FETCH: u32 = 4;
+/// How long the pool relies on the SCM's word that its containers are open.
+const CHECK_INTERVAL_MS: u64 = 100;
+/// How long a writer waits for that check. If the SCM does not respond, the pool is used unchecked
+const CHECK_WAIT: Duration = Duration::from_millis(500);
+/// for this long.
+const UNCHECKED_MS: u64 = 2_000;
+/// LIMIT: containers in one check.
+const CHECK_MAX: usize = 1000;
 
 /// Which blocks are alike.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -71,6 +86,11 @@ struct Stocked {
 struct Stock {
     ranges: VecDeque<Stocked>,
     min_replicas: u32,
+    /// Containers and block ids of the last fetch.
+    stripe: usize,
+    fetched: u32,
+    /// Boot time at which the containers must be checked again.
+    check_at_ms: u64,
 }
 
 /// Sizes and lives.
@@ -93,6 +113,9 @@ pub struct GrantPool {
     stocks: Mutex<BTreeMap<Class, Stock>>,
     /// One fetch at a time; those who wait find what it brought.
     fetching: tokio::sync::Mutex<()>,
+    /// One check at a time. Separate from `fetching`, which is held for seconds while the SCM is down.
+    checking: tokio::sync::Mutex<()>,
+    sizes: BlockSizes,
     misses: metrics::Counter,
     size: metrics::Gauge,
 }
@@ -108,7 +131,13 @@ impl GrantPool {
         size: metrics::Gauge,
     ) -> Self {
         let (stocks, fetching) = (Mutex::default(), tokio::sync::Mutex::new(()));
-        Self { scm, locations, clock, settings, stocks, fetching, misses, size }
+        let (checking, sizes) = (tokio::sync::Mutex::new(()), BlockSizes::default());
+        Self { scm, locations, clock, settings, stocks, fetching, checking, sizes, misses, size }
+    }
+
+    /// Records the lengths of blocks that are being committed, which determine later reservations.
+    pub fn record(&self, blocks: &[Block]) {
+        self.sizes.record(blocks);
     }
 
     fn now_ms(&self) -> u64 {
@@ -126,6 +155,7 @@ impl GrantPool {
     /// # Errors
     /// What the SCM answers: `SafeMode`, `InsufficientDatanodes`, …
     pub async fn take(&self, want: &Want) -> Result<Taken, Error> {
+        self.drop_closed(want.class()).await;
         if let Some(taken) = self.take_stocked(want) {
             return Ok(taken);
         }
@@ -136,18 +166,55 @@ impl GrantPool {
         self.misses.increment(1);
         self.fetch(want).await?;
         self.take_stocked(want).ok_or_else(|| {
-            Error::new(
-                ozone_common::ErrorCode::InsufficientDatanodes,
-                "the SCM has no container outside the excluded datanodes",
-            )
+            // Concurrent requests took the whole fetch. The hint tells the writer that this is no outage.
+            let text = "no block ids are left outside the excluded datanodes; try again";
+            Error { retry_after_ms: Some(1), ..Error::new(ErrorCode::InsufficientDatanodes, text) }
         })
     }
 
-    /// Whether a fetch ahead is due: less than half is left.
+    /// Returns the stocked containers of a class if they are due for a check.
+    fn unchecked(&self, class: Class) -> Option<BTreeSet<u64>> {
+        let stocks = self.stocks.lock();
+        let stock =
+            stocks.get(&class).filter(|stock| stock.check_at_ms <= self.now_ms() && !stock.ranges.is_empty())?;
+        Some(stock.ranges.iter().take(CHECK_MAX).map(|stocked| stocked.container.get()).collect())
+    }
+
+    /// Drops the ranges of containers that were closed since they were fetched, for example by a datanode's restart.
+    async fn drop_closed(&self, class: Class) {
+        if self.unchecked(class).is_none() {
+            return;
+        }
+        let _one = self.checking.lock().await;
+        let Some(mut closed) = self.unchecked(class) else { return };
+        let op = scm_request::Op::GetContainers(scm::GetContainers { containers: closed.iter().copied().collect() });
+        let mut valid_ms = CHECK_INTERVAL_MS;
+        match tokio::time::timeout(CHECK_WAIT, self.scm.call(op)).await {
+            Ok(Ok(scm_response::Op::Containers(list))) => {
+                for open in list.containers.iter().filter(|info| info.state == "OPEN") {
+                    closed.remove(&open.id);
+                }
+            }
+            // The SCM lost its record of a container, so none of these ids can be relied on.
+            Ok(Err(error)) if error.code == ErrorCode::ContainerNotFound => {}
+            outcome => {
+                tracing::debug!(?outcome, "failed to check the pool's containers; writers detect closed ones");
+                closed.clear();
+                valid_ms = UNCHECKED_MS;
+            }
+        }
+        let mut stocks = self.stocks.lock();
+        let stock = stocks.entry(class).or_default();
+        stock.ranges.retain(|stocked| !closed.contains(&stocked.container.get()));
+        stock.check_at_ms = self.now_ms().saturating_add(valid_ms);
+        self.report(&stocks);
+    }
+
+    /// Whether a fetch ahead is due: less than half of the last one is left.
     pub fn is_low(&self, want: &Want) -> bool {
         let stocks = self.stocks.lock();
-        let left = stocks.get(&want.class()).map_or(0, |stock| stock.ranges.iter().map(|r| r.range.count).sum());
-        left < self.fetch_count(want.class()) / 2
+        let left = |stock: &Stock| stock.ranges.iter().map(|stocked| stocked.range.count).sum::<u32>();
+        stocks.get(&want.class()).is_none_or(|stock| left(stock) < stock.fetched / 2)
     }
 
     /// Fetches ahead unless somebody does already.
@@ -160,12 +227,9 @@ impl GrantPool {
 
     async fn fetch(&self, want: &Want) -> Result<(), Error> {
         let class = want.class();
-        let count = self.fetch_count(class).max(want.count);
-        let (length, reserve) = if class.large {
-            (ozone_common::limits::BLOCK_LENGTH_MAX, LARGE_RESERVE)
-        } else {
-            (SMALL_BLOCK_MAX as u64, SMALL_RESERVE)
-        };
+        let count = self.fetch_count(class).max(want.count * if class.large { GRANTS_PER_FETCH } else { 1 });
+        let length = if class.large { ozone_common::limits::BLOCK_LENGTH_MAX } else { SMALL_BLOCK_MAX as u64 };
+        let reserve = self.sizes.expected(class.large);
         let op = scm_request::Op::AllocateBlocks(scm::AllocateBlocks {
             marks: None,
             replication: want.replication.to_string(),
@@ -181,7 +245,7 @@ impl GrantPool {
         let mut new = Vec::with_capacity(got.ranges.len());
         for range in got.ranges {
             let container = container_id(range.container)?;
-            let (replication, members) = (want.replication, range.replicas.clone());
+            let (replication, members) = (want.replication, range.replicas.iter().cloned().map(Arc::new).collect());
             let location = Location { replication, members, outsiders: Vec::new(), epoch: range.epoch, packed: None };
             self.locations.learn(container, location);
             if range.count != 0 && !range.replicas.is_empty() {
@@ -190,6 +254,10 @@ impl GrantPool {
         }
         let mut stocks = self.stocks.lock();
         let stock = stocks.entry(class).or_default();
+        if stock.ranges.is_empty() {
+            stock.check_at_ms = self.now_ms().saturating_add(CHECK_INTERVAL_MS);
+        }
+        (stock.stripe, stock.fetched) = (new.len(), new.iter().map(|stocked| stocked.range.count).sum());
         stock.ranges.extend(new);
         stock.min_replicas = got.min_replicas.max(1);
         self.report(&stocks);
@@ -207,13 +275,17 @@ impl GrantPool {
         let stock = stocks.get_mut(&want.class())?;
         stock.ranges.retain(|stocked| stocked.good_until_ms > now_ms);
         let mut ranges: Vec<GrantRange> = Vec::new();
-        let mut got = 0;
+        let run_min = if want.class().large { 1 } else { SMALL_RUN_MIN };
+        let stripe = stock.stripe.min(STRIPE_MAX).min((want.count / run_min) as usize).max(1);
+        let (mut got, mut visited) = (0, 0);
         for stocked in &mut stock.ranges {
+            visited += 1;
             let excluded = stocked.range.replicas.iter().any(|node| want.exclude.contains(&node.datanode));
             if excluded || ranges.iter().any(|range| range.container == stocked.container.get()) {
                 continue;
             }
-            let count = stocked.range.count.min(want.count - got);
+            let portion = (want.count - got).div_ceil(stripe.saturating_sub(ranges.len()).max(1) as u32);
+            let count = stocked.range.count.min(portion);
             ranges.push(GrantRange {
                 container: stocked.container.get(),
                 first_local: stocked.range.first_local,
@@ -224,10 +296,15 @@ impl GrantPool {
             stocked.range.first_local += count;
             stocked.range.count -= count;
             got += count;
-            // A good half from one container is better than all from two.
-            if got >= want.count.div_ceil(2) {
+            // Half of the ids from the stripe are better than all from more containers.
+            let is_enough = ranges.len() >= stripe && got >= want.count.div_ceil(2);
+            if is_enough || got == want.count || ranges.len() == STRIPE_MAX {
                 break;
             }
+        }
+        if stock.stripe > 1 {
+            // The next grant starts with other containers.
+            stock.ranges.rotate_left(visited);
         }
         stock.ranges.retain(|stocked| stocked.range.count != 0);
         let min_replicas = stock.min_replicas;
@@ -249,7 +326,7 @@ impl GrantPool {
                 first_local: range.first_local,
                 count: range.count,
                 epoch: range.epoch,
-                replicas: location.members.clone(),
+                replicas: location.addresses(),
                 token: None,
             };
             stock.ranges.push_front(Stocked { range, container, good_until_ms });

@@ -20,12 +20,18 @@ const DEADLINE: Duration = Duration::from_secs(10);
 pub trait Scm: Send + Sync + 'static {
     /// Carries out one operation.
     fn call(&self, op: scm_request::Op) -> BoxFuture<'_, Result<scm_response::Op, Error>>;
+
+    /// Returns a connection to each single member, for operations that need no leader.
+    fn members(&self) -> &[Arc<dyn Scm>] {
+        &[]
+    }
 }
 
 /// The real one, over a session.
 pub struct ScmClient {
     session: SessionClient,
     request_id: Arc<str>,
+    members: Vec<Arc<dyn Scm>>,
 }
 
 impl ScmClient {
@@ -34,13 +40,25 @@ impl ScmClient {
     /// # Errors
     /// A malformed address.
     pub fn connect(addresses: Vec<String>, secret: ClusterSecret, env: Env) -> Result<Self, Error> {
+        let mut group = Self::session(addresses.clone(), secret.clone(), env.clone())?;
+        for address in addresses {
+            group.members.push(Arc::new(Self::session(vec![address], secret.clone(), env.clone())?));
+        }
+        Ok(group)
+    }
+
+    fn session(addresses: Vec<String>, secret: ClusterSecret, env: Env) -> Result<Self, Error> {
         let identity = Identity::Role(PeerRole::Om, secret);
         let session = SessionClient::connect("scm.Sessions", addresses, identity, env, SessionOptions::default())?;
-        Ok(Self { session, request_id: Arc::from("om") })
+        Ok(Self { session, request_id: Arc::from("om"), members: Vec::new() })
     }
 }
 
 impl Scm for ScmClient {
+    fn members(&self) -> &[Arc<dyn Scm>] {
+        &self.members
+    }
+
     fn call(&self, op: scm_request::Op) -> BoxFuture<'_, Result<scm_response::Op, Error>> {
         let request = scm::ScmRequest { op: Some(op) }.encode_to_vec().into();
         let options =

@@ -23,8 +23,8 @@ use crate::tables::encode;
 use crate::tables::grant::{self, BLOCKS_MAX, GrantRow};
 use crate::tables::meta::{self, Fact};
 
-/// LIMIT: live grants of all writers.
-pub const GRANT_COUNT_MAX: u64 = 1 << 16;
+/// LIMIT: live grants of all writers. Writers release spent grants, so the count follows the uploads in progress.
+pub const GRANT_COUNT_MAX: u64 = 1 << 20;
 
 /// The grant ended or never was; other holders' grants are answered the same, so that nobody learns of them.
 pub(super) fn gone(grant: GrantId) -> Error {
@@ -66,7 +66,10 @@ pub(super) fn acquire(tx: &mut Tx<'_>, acquire: AcquireGrant) -> Result<Op, Stop
     let id = GrantId(tx.stamp.sequence);
     tx.batch.put(grant::TABLE, grant::key(id).to_vec(), encode(&row));
     meta::put(&mut tx.batch, Fact::Grants, live + 1);
-    tx.hints.push(Hint::Grants);
+    // Otherwise the expiry loop already waits for an earlier grant.
+    if live == 0 {
+        tx.hints.push(Hint::Grants);
+    }
     Ok(Op::Grant(describe(id, &row, acquire.min_replicas)))
 }
 
@@ -75,7 +78,6 @@ pub(super) fn renew(tx: &mut Tx<'_>, holder: ClientId, id: GrantId, life_ms: u64
     let mut row = own(tx, id, holder)?;
     row.expires_ms = row.expires_ms.max(tx.stamp.now_ms.saturating_add(life_ms));
     tx.batch.put(grant::TABLE, grant::key(id).to_vec(), encode(&row));
-    tx.hints.push(Hint::Grants);
     let min_replicas = Replication::from_number(row.replication)?.min_replicas() as u32;
     Ok(Op::Grant(describe(id, &row, min_replicas)))
 }

@@ -31,6 +31,10 @@ impl MarkedScm {
 }
 
 impl Scm for MarkedScm {
+    fn members(&self) -> &[Arc<dyn Scm>] {
+        self.inner.members()
+    }
+
     fn call(&self, mut op: scm_request::Op) -> BoxFuture<'_, Result<scm_response::Op, Error>> {
         let marks = Some((*self.seen.lock()).into());
         match &mut op {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use ozone_common::id::ContainerId;
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
+use ozone_proto::common::v1::NodeAddress;
 use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
 
 use crate::blocks::location_cache::Location;
@@ -60,7 +61,10 @@ fn infer(mut replicas: Vec<scm::ReplicaInfo>, replication: Replication) -> Optio
     replicas.retain(|replica| replica.blocks > 0);
     let epoch = replicas.iter().map(|replica| replica.epoch).max()?;
     let small = replication.small();
-    let location = |replication, members| Location { replication, members, outsiders: Vec::new(), epoch, packed: None };
+    let location = |replication, members: Vec<NodeAddress>| {
+        let members = members.into_iter().map(Arc::new).collect();
+        Location { replication, members, outsiders: Vec::new(), epoch, packed: None }
+    };
     // Only a container of shards has more members than a container of small copies.
     if replication.scheme().is_some() && replicas.iter().any(|replica| replica.shard as usize > small.replicas()) {
         let holder = |shard| replicas.iter().find(|replica| replica.shard as usize == shard)?.address.clone();
@@ -78,8 +82,6 @@ fn infer(mut replicas: Vec<scm::ReplicaInfo>, replication: Replication) -> Optio
 
 #[cfg(test)]
 mod tests {
-    use ozone_proto::common::v1::NodeAddress;
-
     use super::*;
 
     /// Replicas are (shard, digest); 0 stands for an open replica without a digest.

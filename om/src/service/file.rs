@@ -37,6 +37,7 @@ impl<L: Log> Om<L> {
     }
 
     pub(super) async fn sync_file(&self, context: &Context<'_>, request: om::SyncFile) -> Result<Bytes, Error> {
+        self.pool.record(&request.blocks);
         let sync = SyncFile {
             holder: context.identity.client,
             address: convert::address(request.bucket)?,

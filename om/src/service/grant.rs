@@ -106,7 +106,7 @@ impl<L: Log> Om<L> {
         for ((range, container), location) in granted.ranges.iter_mut().zip(containers).zip(locations) {
             let span = Span { container, first_local: range.first_local, count: range.count, epoch: range.epoch };
             range.token = Some(self.tokens.write(span, granted.expires_ms, granted.max_block_length));
-            range.replicas = location.members.clone();
+            range.replicas = location.addresses();
         }
         self.metrics.tokens.increment(granted.ranges.len() as u64);
         Ok(reply(Op::Grant(granted)))
@@ -149,7 +149,7 @@ impl<L: Log> Om<L> {
         let range = range.ok_or_else(|| Error::internal("a grant lost its range"))?;
         let span = Span { container, first_local: range.first_local, count: range.count, epoch: answer.epoch };
         answer.seal_token = Some(self.tokens.seal(span, row.expires_ms));
-        answer.members.clone_from(&location.members);
+        answer.members = location.addresses();
         self.locations.learn(container, location);
         self.metrics.tokens.increment(1);
         Ok(reply(Op::FailedWrite(answer)))

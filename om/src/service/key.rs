@@ -29,6 +29,7 @@ fn keep_range(blocks: &mut Vec<(BlockId, Block, u64)>, offset: u64, length: u64,
 
 impl<L: Log> Om<L> {
     pub(super) async fn commit_key(&self, context: &Context<'_>, request: om::CommitKey) -> Result<Bytes, Error> {
+        self.pool.record(&request.blocks);
         let encryption = request.meta.as_ref().and_then(|meta| meta.encryption.as_ref());
         convert::overhead(encryption.map_or(0, |encryption| encryption.overhead), request.length)?;
         let is_bucket_owners = request.meta.as_ref().is_some_and(|meta| meta.is_bucket_owners);

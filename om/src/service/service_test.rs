@@ -399,7 +399,59 @@ async fn locations_are_cached_refreshed_on_demand_and_survive_an_scm_that_is_awa
     it.scm.down.store(true, Ordering::SeqCst);
     it.get("a", false).await.unwrap();
     it.clock.advance(1000);
-    assert_eq!(code(it.get("a", true).await), ErrorCode::SafeMode);
+    assert_eq!(it.get("a", true).await.unwrap().blocks[0].replicas, [1, 2, 3].map(node), "the cached location is used");
+}
+
+#[tokio::test]
+async fn the_pool_drops_all_ids_of_closed_containers() {
+    let it = setup(25, |_| {});
+    it.grant(1).await;
+    *it.scm.closed.lock() = vec![1, 2, 3];
+    it.clock.advance(100);
+    assert_eq!(it.grant(1).await.ranges[0].container, 4, "the one that is still open");
+    it.scm.closed.lock().push(4);
+    it.clock.advance(100);
+    assert!(it.grant(1).await.ranges[0].container > 4);
+    it.scm.down.store(true, Ordering::SeqCst);
+    it.clock.advance(100);
+    assert!(it.grant(1).await.ranges[0].container > 4, "the pool serves while the SCM is down");
+}
+
+#[tokio::test]
+async fn grants_are_striped_like_the_allocation_and_take_turns() {
+    let it = setup(10, |_| {});
+    let mut used = std::collections::BTreeSet::new();
+    for _ in 0..2 {
+        let grant = it.grant(20).await;
+        assert_eq!(grant.ranges.iter().map(|range| range.count).collect::<Vec<_>>(), [4; 5]);
+        used.extend(grant.ranges.iter().map(|range| range.container));
+    }
+    assert_eq!(used.len(), 10);
+    it.check();
+}
+
+#[tokio::test]
+async fn reservations_follow_the_lengths_of_committed_blocks() {
+    let it = setup(1000, |_| {});
+    it.bucket().await;
+    it.put("a", &it.grant(10).await, 0).await.unwrap();
+    it.clock.advance(Config::default().pool_life.as_millis());
+    it.grant(10).await;
+    let last = it.scm.calls.lock().pop();
+    let Some(scm_request::Op::AllocateBlocks(request)) = last else { panic!("{last:?}") };
+    assert_eq!(request.reserve_bytes, u64::from(request.count) * 4096);
+}
+
+#[tokio::test]
+async fn one_scan_expires_all_overdue_grants() {
+    let it = setup(1000, |_| {});
+    for _ in 0..200 {
+        it.grant(1).await;
+    }
+    it.clock.advance(Config::default().grant_life.as_millis());
+    assert_eq!(grant_expiry::step(&it.om).await.unwrap(), Step::Again);
+    assert_eq!(grant_expiry::step(&it.om).await.unwrap(), Step::Idle);
+    it.check();
 }
 
 #[tokio::test]

@@ -1,7 +1,9 @@
 //! How the service stands.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use ozone_common::Error;
+use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
 use parking_lot::Mutex;
@@ -12,6 +14,8 @@ use crate::log::Log;
 
 /// How long an answer of the SCM about safe mode is good.
 const FRESH_MS: u64 = 200;
+/// Shorter than a gateway's readiness probe: a gateway serves reads while the SCM has no leader, so it must stay ready.
+const SCM_WAIT: Duration = Duration::from_secs(1);
 
 /// Whether grants can be had, as last heard: when, and what holds it where not.
 #[derive(Default)]
@@ -53,7 +57,10 @@ impl<L: Log> Om<L> {
         {
             return obstacle.clone();
         }
-        let asked = self.scm.call(scm_request::Op::SafeModeStatus(scm::SafeModeStatus {})).await;
+        let asked = self.scm.call(scm_request::Op::SafeModeStatus(scm::SafeModeStatus {}));
+        let asked = tokio::time::timeout(SCM_WAIT, asked)
+            .await
+            .unwrap_or_else(|_| Err(Error::new(ErrorCode::Unavailable, "no leader responded in time")));
         let obstacle = match asked {
             Ok(scm_response::Op::SafeMode(reply)) if reply.in_safe_mode => {
                 let rules = reply.rules.into_iter().filter(|rule| !rule.satisfied);

@@ -104,6 +104,8 @@ pub(crate) struct FakeScm {
     pub calls: Mutex<Vec<scm_request::Op>>,
     /// Container → (next local number, epoch, members).
     pub containers: Mutex<BTreeMap<u64, (u32, u32, Vec<NodeAddress>)>>,
+    /// Containers that are no longer open.
+    pub closed: Mutex<Vec<u64>>,
     /// Blocks to delete, as queued.
     pub deletes: Mutex<Vec<scm::QueueDeletes>>,
     /// Its answer to a comparison of marks; `None` for an SCM of an earlier release, which keeps none.
@@ -121,6 +123,7 @@ impl FakeScm {
             down: AtomicBool::new(false),
             calls: Mutex::default(),
             containers: Mutex::default(),
+            closed: Mutex::default(),
             deletes: Mutex::default(),
             marks: Mutex::default(),
         }
@@ -130,8 +133,9 @@ impl FakeScm {
         self.calls.lock().iter().filter(|op| what(op)).count()
     }
 
-    fn info(id: u64, (_, epoch, members): &(u32, u32, Vec<NodeAddress>)) -> scm::ContainerInfo {
-        scm::ContainerInfo { id, epoch: *epoch, members: members.clone(), ..Default::default() }
+    fn info(&self, id: u64, (_, epoch, members): &(u32, u32, Vec<NodeAddress>)) -> scm::ContainerInfo {
+        let state = if self.closed.lock().contains(&id) { "CLOSING" } else { "OPEN" }.into();
+        scm::ContainerInfo { id, state, epoch: *epoch, members: members.clone(), ..Default::default() }
     }
 
     fn answer(&self, op: scm_request::Op) -> Result<scm_response::Op, Error> {
@@ -145,7 +149,9 @@ impl FakeScm {
                 let (mut ranges, mut left) = (Vec::new(), request.count);
                 while left > 0 {
                     let room = self.room;
-                    let open = containers.iter().rfind(|(_, (next, ..))| *next < room).map(|(id, _)| *id);
+                    let is_open = |id: &u64| !self.closed.lock().contains(id);
+                    let open =
+                        containers.iter().rfind(|(id, (next, ..))| *next < room && is_open(id)).map(|(id, _)| *id);
                     let id = open.unwrap_or(containers.len() as u64 + 1);
                     let nodes = [1, 2, 3].map(node).into_iter().filter(|n| !request.exclude.contains(&n.datanode));
                     let entry = containers.entry(id).or_insert_with(|| (0, 1, nodes.collect()));
@@ -167,7 +173,7 @@ impl FakeScm {
             }
             scm_request::Op::GetContainers(request) => {
                 let known =
-                    request.containers.iter().filter_map(|id| containers.get(id).map(|entry| Self::info(*id, entry)));
+                    request.containers.iter().filter_map(|id| containers.get(id).map(|entry| self.info(*id, entry)));
                 scm_response::Op::Containers(scm::ContainerList { containers: known.collect(), ..Default::default() })
             }
             scm_request::Op::ReportFailedReplicas(request) => {
@@ -176,7 +182,7 @@ impl FakeScm {
                     entry.1 += 1;
                     entry.2.retain(|node| !request.failed.contains(&node.datanode));
                 }
-                scm_response::Op::Container(Self::info(request.container, entry))
+                scm_response::Op::Container(self.info(request.container, entry))
             }
             scm_request::Op::QueueDeletes(request) => {
                 self.deletes.lock().push(request);
