@@ -1,25 +1,25 @@
 //! Block ids held ahead, so that a small PUT asks nobody for one.
 //!
-//! A *grant* of the OM names ranges of block ids, each in one container, with a token to write them. The pool hands the ids
-//! out in order, renews grants while ids of them are in use or wanted, and fetches the next before the last is spent. All
+//! A *grant* of the OM names ranges of block ids, each in one container, with a token to write them. The pool uses the
+//! ranges of a grant in turn, renews grants that are in use, and fetches the next grant before the last is spent. All
 //! writers of a process share it.
 //!
 //! ```text
 //!   acquire ──▶ ids left ── take ──▶ BlockLease (a writer's) ──▶ block written ──▶ committed by the caller
-//!                  │ half its life is over: renew where used since, else release
-//!                  └ spent: expires at the OM by itself, which frees the ids that nobody committed
+//!                  │ half its life is over: renew if used since, else release
+//!                  └ spent, and no writer holds an id: release, which frees the ids that were not committed
 //! ```
 //! Invariants: an id is handed out once; a range whose datanodes are avoided, or whose token is about to end, is not used;
 //! a grant is never released while a writer holds one of its ids.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
+use futures::{FutureExt, StreamExt};
 use ozone_common::id::{BlockId, ClientId, ContainerId, LOCAL_MAX};
 use ozone_common::limits::SMALL_BLOCK_MAX;
 use ozone_common::replication::Replication;
@@ -36,6 +36,7 @@ use crate::client::{Client, Inner};
 use crate::context::CallContext;
 use crate::exclude::Excluded;
 use crate::locate::targets;
+use crate::placement::is_outage;
 use crate::retry::Backoff;
 
 /// A token that ends within this is not used to begin a block.
@@ -45,10 +46,23 @@ const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Ids asked for at first; every further grant of a class is twice as large, up to its limit.
 const SMALL_FIRST: u32 = 16;
 const LARGE_FIRST: u32 = 1;
-/// LIMIT: large ids held ahead: each reserves a whole block's bytes in its container.
-const LARGE_MAX: u32 = 4;
-/// Shortest time between two looks at the grants.
-const LOOK_MIN: Duration = Duration::from_secs(1);
+/// LIMIT: large ids held ahead. A grant that lasts longer than [`LARGE_GROW_WITHIN`] halves the next one, down to
+/// [`LARGE_STEADY`].
+const LARGE_MAX: u32 = 64;
+const LARGE_STEADY: u32 = 4;
+const LARGE_GROW_WITHIN: Duration = Duration::from_secs(1);
+/// Time between two checks for grants to renew or release.
+const TICK: Duration = Duration::from_secs(1);
+/// A failed renewal is repeated after this.
+const RENEW_RETRY: Duration = Duration::from_secs(5);
+/// LIMIT: renewals and releases in flight.
+const CALLS_MAX: usize = 256;
+/// How long writers wait from the start of an outage of datanodes, which covers a quick restart. Later ones fail at once.
+const OUTAGE_WAIT: Duration = Duration::from_secs(2);
+/// During an outage, the OM is asked at most this often for each class.
+const OUTAGE_POLL: Duration = Duration::from_millis(100);
+/// Refusals further apart than this belong to different outages.
+const OUTAGE_GAP: Duration = Duration::from_secs(10);
 
 /// Which ids are alike.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -68,6 +82,8 @@ struct Grant {
     max_length: u64,
     /// Ids in writers' hands.
     held: AtomicUsize,
+    /// Whether an id was taken since the last renewal.
+    used: AtomicBool,
 }
 
 struct Range {
@@ -86,10 +102,29 @@ struct Range {
 struct Live {
     grant: Arc<Grant>,
     renew_at: Instant,
-    used: bool,
+    /// It was spent and unheld at the last tick.
+    was_idle: bool,
 }
 
-type Acquiring = Shared<BoxFuture<'static, Result<(), Error>>>;
+/// A failed attempt to get a grant.
+#[derive(Clone)]
+struct Refusal {
+    error: Error,
+    at: Instant,
+    /// The start of the outage, if the error reports one.
+    outage_since: Option<Instant>,
+}
+
+impl Refusal {
+    fn new(error: Error, previous: Option<&Self>) -> Self {
+        let at = Instant::now();
+        let since =
+            previous.filter(|previous| at - previous.at < OUTAGE_GAP).and_then(|previous| previous.outage_since);
+        Self { outage_since: is_outage(&error).then(|| since.unwrap_or(at)), error, at }
+    }
+}
+
+type Acquiring = Shared<BoxFuture<'static, Result<(), Refusal>>>;
 
 #[derive(Default)]
 struct ClassState {
@@ -98,12 +133,17 @@ struct ClassState {
     /// Ids to ask for next time.
     want: u32,
     acquiring: Option<Acquiring>,
+    /// When the last attempt began, and its failure.
+    asked_at: Option<Instant>,
+    refusal: Option<Refusal>,
 }
 
 /// The pool.
 pub struct LeasePool {
     small_max: u32,
     classes: Mutex<BTreeMap<Class, ClassState>>,
+    /// Whether any class has a refusal.
+    has_refusal: AtomicBool,
     keeper: Mutex<Option<DropGuard>>,
 }
 
@@ -155,14 +195,13 @@ impl ClassState {
         });
         let usable =
             |range: &Range| range.forced || !range.replicas.iter().any(|replica| excluded.contains(replica.datanode));
-        let range = self.ranges.iter_mut().find(|range| usable(range))?;
+        let at = self.ranges.iter().position(usable)?;
+        let range = &mut self.ranges[at];
         let block = range.container.block(range.next)?;
         range.next += 1;
         range.grant.held.fetch_add(1, Ordering::AcqRel);
-        if let Some(live) = self.grants.iter_mut().find(|live| live.grant.id == range.grant.id) {
-            live.used = true;
-        }
-        Some(BlockLease {
+        range.grant.used.store(true, Ordering::Relaxed);
+        let lease = BlockLease {
             block,
             epoch: range.epoch,
             token: range.token.clone(),
@@ -172,20 +211,25 @@ impl ClassState {
             max_length: range.grant.max_length,
             forced: range.forced,
             hold: GrantHold(range.grant.clone()),
-        })
+        };
+        // The range moves behind the others of its grant, so that concurrent blocks go to different disks.
+        let others = self.ranges.range(at + 1..).take_while(|range| range.grant.id == lease.hold.id()).count();
+        (at..at + others).for_each(|index| self.ranges.swap(index, index + 1));
+        Some(lease)
     }
 }
 
 impl LeasePool {
     /// An empty pool that holds up to `small_max` ids of small blocks per replication.
     pub fn new(small_max: u32) -> Self {
-        Self { small_max, classes: Mutex::default(), keeper: Mutex::default() }
+        Self { small_max, classes: Mutex::default(), has_refusal: AtomicBool::new(false), keeper: Mutex::default() }
     }
 
-    /// An id for a new block. Waits for one until the context's deadline.
+    /// Returns an id for a new block, waiting for one until the context's deadline.
     ///
     /// # Errors
-    /// What the OM says at the deadline (safe mode, too few datanodes, out of reach), or at once where it is final.
+    /// The OM's error: at once if it is final, after [`OUTAGE_WAIT`] if datanodes are down, else at the deadline. For
+    /// shards an outage is returned at once, because their writer falls back on full copies.
     pub(crate) async fn take(
         &self,
         client: &Client,
@@ -194,7 +238,7 @@ impl LeasePool {
         size: Size,
     ) -> Result<BlockLease, Error> {
         let inner = &client.inner;
-        let mut backoff = Backoff::default();
+        let (mut backoff, mut last_error) = (Backoff::default(), None);
         loop {
             let acquiring = {
                 let (holder, now_ms) = (inner.om.client_id(), inner.env.clock.now_ms());
@@ -209,27 +253,62 @@ impl LeasePool {
                     }
                     return Ok(lease);
                 }
-                match &class.acquiring {
-                    Some(acquiring) => acquiring.clone(),
-                    None => self.acquire(client, class, replication, size),
+                let is_current =
+                    |refusal: &&Refusal| refusal.outage_since.is_some() && refusal.at.elapsed() < OUTAGE_POLL;
+                match (class.refusal.as_ref().filter(is_current), &class.acquiring) {
+                    (Some(refusal), _) => std::future::ready(Err(refusal.clone())).boxed().shared(),
+                    (None, Some(acquiring)) => acquiring.clone(),
+                    (None, None) => self.acquire(client, class, replication, size),
                 }
             };
-            match timeout_at(ctx.deadline, acquiring).await {
-                Ok(Ok(())) => {}
-                Ok(Err(error)) if matches!(error.retry, RetryClass::Never | RetryClass::OtherReplica) => {
-                    return Err(error);
+            let Refusal { error, at, outage_since } = match timeout_at(ctx.deadline, acquiring).await {
+                Ok(Ok(())) => continue,
+                Ok(Err(refusal)) => refusal,
+                Err(_) => {
+                    let late = || Error::new(ErrorCode::DeadlineExceeded, "the OM granted no block ids in time");
+                    return Err(last_error.unwrap_or_else(late));
                 }
-                Ok(Err(error)) => backoff.pause(error, ctx.deadline, &*inner.env.rng).await?,
-                Err(_) => return Err(Error::new(ErrorCode::DeadlineExceeded, "no block ids could be had in time")),
+            };
+            last_error = Some(error.clone());
+            match outage_since {
+                None if matches!(error.retry, RetryClass::Never | RetryClass::OtherReplica) => return Err(error),
+                None => backoff.pause(error, ctx.deadline, &*inner.env.rng).await?,
+                Some(since) => {
+                    let next = at + OUTAGE_POLL;
+                    if replication.scheme().is_some() || next >= ctx.deadline.min(since + OUTAGE_WAIT) {
+                        return Err(error);
+                    }
+                    tokio::time::sleep_until(next).await;
+                }
             }
         }
     }
 
+    /// Returns whether the last attempt to get a grant failed for any class.
+    pub(crate) fn has_refusal(&self) -> bool {
+        self.has_refusal.load(Ordering::Relaxed)
+    }
+
+    /// Waits like [`LeasePool::take`] if the last attempt to get a grant of this class failed. The id stays unused.
+    pub(crate) async fn await_ids(
+        &self,
+        client: &Client,
+        ctx: &CallContext,
+        replication: Replication,
+        size: Size,
+    ) -> Result<(), Error> {
+        let is_refused = self.classes.lock().get(&(replication, size)).is_some_and(|class| class.refusal.is_some());
+        if is_refused { self.take(client, ctx, replication, size).await.map(drop) } else { Ok(()) }
+    }
+
     /// Begins to get a grant, in a task of its own: whoever waits for it may go away.
     fn acquire(&self, client: &Client, class: &mut ClassState, replication: Replication, size: Size) -> Acquiring {
+        let previous = class.asked_at.replace(Instant::now());
+        let is_busy = class.refusal.is_none() && previous.is_some_and(|at| at.elapsed() < LARGE_GROW_WITHIN);
         class.want = match size {
             Size::Small => (class.want * 2).clamp(SMALL_FIRST, self.small_max.max(SMALL_FIRST)).min(self.small_max),
-            Size::Large => (class.want * 2).clamp(LARGE_FIRST, LARGE_MAX),
+            Size::Large if is_busy || class.want < LARGE_STEADY => (class.want * 2).clamp(LARGE_FIRST, LARGE_MAX),
+            Size::Large => (class.want / 2).max(LARGE_STEADY),
         };
         let count = class.want;
         let owned = client.clone();
@@ -239,17 +318,22 @@ impl LeasePool {
             let mut classes = pool.classes.lock();
             let class = classes.entry((replication, size)).or_default();
             class.acquiring = None;
-            let (live, ranges) = outcome?;
-            class.grants.push(live);
-            class.ranges.extend(ranges);
+            let outcome = match outcome {
+                Ok((live, ranges)) => {
+                    class.grants.push(live);
+                    class.ranges.extend(ranges);
+                    Ok(())
+                }
+                Err(error) => Err(Refusal::new(error, class.refusal.as_ref())),
+            };
+            class.refusal = outcome.clone().err();
+            pool.has_refusal.store(classes.values().any(|class| class.refusal.is_some()), Ordering::Relaxed);
             drop(classes);
             pool.keep(&owned);
-            Ok(())
+            outcome
         });
-        let acquiring = task
-            .map(|joined| joined.unwrap_or_else(|error| Err(Error::internal(format!("getting block ids: {error}")))))
-            .boxed()
-            .shared();
+        let interrupted = |error| Err(Refusal::new(Error::internal(format!("getting block ids: {error}")), None));
+        let acquiring = task.map(move |joined| joined.unwrap_or_else(interrupted)).boxed().shared();
         class.acquiring = Some(acquiring.clone());
         acquiring
     }
@@ -272,37 +356,32 @@ impl LeasePool {
         }
     }
 
-    fn next_look(&self) -> Option<Instant> {
-        let classes = self.classes.lock();
-        classes.values().flat_map(|class| &class.grants).map(|live| live.renew_at).min()
-    }
-
-    /// Grants whose half life is over, and whether each is still wanted; those that are not leave the pool.
+    /// Returns the grants to renew (true) and to release (false), the former first. The ids of the latter leave the pool.
     fn due(&self, now: Instant) -> Vec<(Class, u64, bool)> {
         let mut due = Vec::new();
-        for (key, class) in self.classes.lock().iter_mut() {
-            let ClassState { ranges, grants, .. } = class;
-            grants.retain_mut(|live| {
-                if live.renew_at > now {
-                    return true;
-                }
+        for (key, ClassState { ranges, grants, .. }) in self.classes.lock().iter_mut() {
+            let mut unspent: HashSet<u64> =
+                ranges.iter().filter(|range| range.next < range.end).map(|range| range.grant.id).collect();
+            for live in grants {
                 let id = live.grant.id;
-                let left = ranges.iter().any(|range| range.grant.id == id && range.next < range.end);
-                let held = live.grant.held.load(Ordering::Acquire) > 0;
-                let wanted = held || (left && live.used);
-                if wanted || left {
-                    due.push((*key, id, wanted));
+                let (is_held, has_ids) = (live.grant.held.load(Ordering::Acquire) > 0, unspent.contains(&id));
+                if !is_held && !has_ids {
+                    // One tick of grace lets a commit arrive whose caller has already given up waiting.
+                    if std::mem::replace(&mut live.was_idle, true) {
+                        due.push((*key, id, false));
+                    }
+                } else if live.renew_at <= now {
+                    let is_wanted = live.grant.used.swap(false, Ordering::Relaxed) || is_held;
+                    live.renew_at = now + RENEW_RETRY;
+                    due.push((*key, id, is_wanted));
+                    if !is_wanted {
+                        unspent.remove(&id);
+                    }
                 }
-                if !wanted {
-                    ranges.retain(|range| range.grant.id != id);
-                    return false;
-                }
-                live.used = false;
-                // Asked again soon where the answer does not come.
-                live.renew_at = now + LOOK_MIN * 5;
-                true
-            });
+            }
+            ranges.retain(|range| unspent.contains(&range.grant.id));
         }
+        due.sort_by_key(|(.., is_wanted)| !is_wanted);
         due
     }
 
@@ -343,7 +422,7 @@ impl LeasePool {
 /// When to look at a grant that ends at `expires_ms`.
 fn half_life(expires_ms: u64, now_ms: u64) -> Instant {
     let left = Duration::from_millis(expires_ms.saturating_sub(now_ms).min(24 * 3600 * 1000));
-    Instant::now() + (left / 2).max(LOOK_MIN)
+    Instant::now() + (left / 2).max(TICK)
 }
 
 impl Client {
@@ -355,36 +434,24 @@ impl Client {
     ) -> Result<(Live, Vec<Range>), Error> {
         let inner = &self.inner;
         let ctx = CallContext::new("block-ids", None, ACQUIRE_TIMEOUT);
-        let exclude = inner.excluded.now();
-        let mut request = om::AcquireGrant {
+        let request = om::AcquireGrant {
             replication: replication.to_string(),
             blocks,
             max_block_length: match size {
                 Size::Small => SMALL_BLOCK_MAX as u64,
                 Size::Large => inner.tuning.block_size.get(),
             },
-            exclude: exclude.iter().map(|node| Bytes::copy_from_slice(node.as_bytes())).collect(),
+            exclude: Vec::new(),
         };
         let holder = inner.om.client_id();
-        let outcome = self.acquire_grant_once(&ctx, request.clone()).await;
-        let (grant, forced) = match outcome {
-            Err(error)
-                if matches!(error.code, ErrorCode::InsufficientDatanodes | ErrorCode::DiskFull)
-                    && !exclude.is_empty() =>
-            {
-                // Better a datanode that failed lately than none.
-                request.exclude.clear();
-                request.blocks = request.blocks.min(SMALL_FIRST);
-                (self.acquire_grant_once(&ctx, request).await?, true)
-            }
-            outcome => (outcome?, false),
-        };
+        let (grant, forced) = self.acquire_placed(&ctx, replication, request).await?;
         let shared = Arc::new(Grant {
             id: grant.id,
             holder,
             min_replicas: usize::try_from(grant.min_replicas).unwrap_or(usize::MAX).max(1),
             max_length: grant.max_block_length,
             held: AtomicUsize::new(0),
+            used: AtomicBool::new(true),
         });
         let ranges = grant.ranges.into_iter().map(|range| range_of(range, &shared, forced));
         let ranges = ranges.collect::<Result<Vec<Range>, Error>>()?;
@@ -392,7 +459,7 @@ impl Client {
             return Err(Error::internal("the OM granted no blocks"));
         }
         let renew_at = half_life(grant.expires_ms, inner.env.clock.now_ms());
-        Ok((Live { grant: shared, renew_at, used: true }, ranges))
+        Ok((Live { grant: shared, renew_at, was_idle: false }, ranges))
     }
 
     async fn release(&self, ctx: &CallContext, grant: u64) {
@@ -405,7 +472,8 @@ impl Client {
     async fn look_after(&self, key: Class, grant: u64, wanted: bool) {
         let ctx = CallContext::new("block-ids", None, ACQUIRE_TIMEOUT);
         if !wanted {
-            return self.release(&ctx, grant).await;
+            self.release(&ctx, grant).await;
+            return self.inner.leases.ended(key, grant);
         }
         match self.renew_grant(&ctx, om::RenewGrant { grant }).await {
             Ok(renewed) => {
@@ -452,15 +520,11 @@ fn range_of(range: BlockRange, grant: &Arc<Grant>, forced: bool) -> Result<Range
 /// Renews and releases grants for as long as the client lives.
 async fn keep_grants(inner: Weak<Inner>) {
     loop {
-        let Some(look) = inner.upgrade().map(|inner| inner.leases.next_look()) else { return };
-        let now = Instant::now();
-        let earliest = now + LOOK_MIN;
-        tokio::time::sleep_until(look.unwrap_or(now + LOOK_MIN * 60).clamp(earliest, now + LOOK_MIN * 60)).await;
+        tokio::time::sleep(TICK).await;
         let Some(inner) = inner.upgrade() else { return };
         let client = Client { inner };
         let due = client.inner.leases.due(Instant::now());
-        for (key, grant, wanted) in due {
-            client.look_after(key, grant, wanted).await;
-        }
+        let look_after = |(key, grant, wanted)| client.look_after(key, grant, wanted);
+        futures::stream::iter(due).for_each_concurrent(CALLS_MAX, look_after).await;
     }
 }

@@ -21,6 +21,7 @@ pub mod lease;
 mod locate;
 pub mod memory;
 pub mod meta;
+mod placement;
 pub mod read;
 mod retry;
 pub mod scm;

@@ -9,6 +9,7 @@
 //! ```
 
 pub(crate) mod cache;
+pub(crate) mod copy;
 mod fetch;
 mod key_reader;
 pub(crate) mod latency;

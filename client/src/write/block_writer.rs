@@ -26,11 +26,11 @@ use ozone_rpc::data::{Connection, Lane, Payload};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::attempts::Attempts;
 use super::gather::{Gathered, gather};
 use crate::client::Client;
 use crate::context::CallContext;
 use crate::lease::{BlockLease, GrantHold, Size};
-use crate::retry::Backoff;
 
 struct Replica {
     index: usize,
@@ -59,7 +59,7 @@ pub(super) async fn open(
     durability: Durability,
 ) -> Result<Opened, Error> {
     let inner = &client.inner;
-    let mut backoff = Backoff::default();
+    let mut attempts = Attempts::default();
     loop {
         let lease = inner.leases.take(client, ctx, replication, Size::Large).await?;
         let open = OpenBlock {
@@ -91,10 +91,7 @@ pub(super) async fn open(
             return Ok(Opened { lease, connections, window });
         }
         drop(asked);
-        client.note_failures(&lease, &gathered.failed)?;
-        let Some((_, error)) = gathered.failed.into_iter().next_back() else { continue };
-        let error = error.context(format_args!("open block {}", lease.block));
-        backoff.pause(error, ctx.deadline, &*inner.env.rng).await?;
+        attempts.failed(client, ctx, &lease, gathered.failed).await?;
     }
 }
 

@@ -10,6 +10,7 @@
 //! Promise: a block is given to the caller only when every datanode of its container's membership, as recorded under the
 //! block's epoch, has acknowledged it as the bucket's durability says, and these are at least `min_replicas`.
 
+mod attempts;
 mod block_writer;
 mod file_writer;
 mod gather;
@@ -89,6 +90,6 @@ impl Client {
         if !self.inner.excluded.contains(target.datanode) {
             tracing::warn!(datanode = %target.datanode, error = %error, "writers avoid a datanode for a while");
         }
-        self.inner.excluded.add(target.datanode);
+        self.inner.excluded.add_failed(target, error.code == ErrorCode::Unavailable);
     }
 }

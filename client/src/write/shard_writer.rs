@@ -8,6 +8,9 @@
 //! ```
 //! A block is committed with all its shards or not at all; so none starts its life with less to lose than the code promises.
 //!
+//! While too few datanodes are up for shards, the block is written as `p + 1` full copies under the same rule
+//! (docs/design/0011-degraded-writes.md). Each `Shard` is then a copy.
+//!
 //! Memory: parity of one stripe, and what is on its way: each datanode's window at most.
 
 use std::sync::Arc;
@@ -19,6 +22,7 @@ use futures::stream::FuturesUnordered;
 use ozone_common::checksum::{combine_windows, crc32c_combine, windows, windows_of_pieces};
 use ozone_common::limits::BYTES_PER_CHECKSUM;
 use ozone_common::replication::Replication;
+use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, ErrorCode};
 use ozone_ec::{Layout, Scheme, Stripe, Trailer};
 use ozone_proto::common::v1::{Block, Durability};
@@ -32,7 +36,8 @@ use super::gather::gather;
 use crate::client::Client;
 use crate::context::CallContext;
 use crate::lease::{BlockLease, GrantHold};
-use crate::read::{Source, stripe};
+use crate::placement::is_outage;
+use crate::read::{Source, copy, stripe};
 
 /// How often a block is written again in full; beyond, the cluster is in no state to take it.
 const MOVES_MAX: usize = 4;
@@ -62,6 +67,8 @@ pub(crate) struct ShardWriter {
     replication: Replication,
     /// Of it.
     scheme: Scheme,
+    /// Whether every datanode gets the whole block instead of a shard.
+    is_copies: bool,
     durability: Durability,
     lease: BlockLease,
     window: usize,
@@ -83,7 +90,19 @@ impl ShardWriter {
         scheme: Scheme,
         durability: Durability,
     ) -> Result<Self, Error> {
-        let Opened { lease, connections, window } = open(client, ctx, replication, durability).await?;
+        let (Opened { lease, connections, window }, is_copies) = match open(client, ctx, replication, durability).await
+        {
+            Err(error) if is_outage(&error) => {
+                let opened = open(client, ctx, replication.small(), durability).await?;
+                static WARNINGS: RateLimit = RateLimit::every_ms(60_000);
+                if let Some(held_back) = WARNINGS.pass() {
+                    tracing::warn!(%error, held_back, "too few datanodes for shards; writing full copies instead");
+                }
+                metrics::counter!("ozone_client_ec_fallback_blocks_total").increment(1);
+                (opened, true)
+            }
+            opened => (opened?, false),
+        };
         let shard = |connection| Shard {
             connection: Some(connection),
             sent: 0,
@@ -96,6 +115,7 @@ impl ShardWriter {
             ctx: ctx.clone(),
             replication,
             scheme,
+            is_copies,
             durability,
             lease,
             window,
@@ -122,6 +142,20 @@ impl ShardWriter {
         if !self.failed.is_empty() {
             return Ok(Pushed::Broken);
         }
+        let length = payload.len() as u64;
+        if self.is_copies {
+            for shard in 0..self.shards.len() {
+                self.send_windows(shard, payload.clone(), crcs).await;
+            }
+            self.length += length;
+        } else {
+            self.send_cells(payload, crcs).await?;
+        }
+        self.crc32c = crc32c_combine(self.crc32c, combine_windows(crcs, length), length);
+        Ok(Pushed::Taken)
+    }
+
+    async fn send_cells(&mut self, payload: &Payload, crcs: &[u32]) -> Result<(), Error> {
         let mut pieces = payload.clone().into_pieces().into_iter();
         let (mut piece, mut next_crcs) = (Bytes::new(), crcs);
         let mut left = payload.len();
@@ -145,9 +179,7 @@ impl ShardWriter {
                 self.send_parity().await;
             }
         }
-        let length = payload.len() as u64;
-        self.crc32c = crc32c_combine(self.crc32c, combine_windows(crcs, length), length);
-        Ok(Pushed::Taken)
+        Ok(())
     }
 
     async fn send_parity(&mut self) {
@@ -242,6 +274,31 @@ impl ShardWriter {
         if self.length == 0 {
             return self.client.note_failures(&self.lease, &self.failed);
         }
+        if !self.is_copies {
+            self.send_trailers().await;
+        }
+        while !self.in_flight.is_empty() {
+            self.settle_one().await;
+        }
+        let tuning = &self.client.inner.tuning;
+        let late = tuning.late_finish.duration();
+        let deadline = Instant::now() + tuning.step_timeout.duration() + late;
+        let calls = self.shards.iter().enumerate().filter_map(|(index, shard)| {
+            let connection = shard.connection.clone()?;
+            let finish = FinishBlock { block: self.lease.block.get(), length: shard.sent };
+            let request = request_of(&self.ctx, request::Op::FinishBlock(finish));
+            Some((index, async move { connection.call(&request, Bytes::new(), deadline).await.map(drop) }))
+        });
+        let gathered = gather(calls.collect(), self.needed(), late, deadline).await;
+        for (shard, error) in gathered.failed {
+            self.lose(shard, error);
+        }
+        self.ended = true;
+        Ok(())
+    }
+
+    /// Sends the last stripe's parity, and the trailer that ends each shard.
+    async fn send_trailers(&mut self) {
         if !self.length.is_multiple_of(self.scheme.stripe_size() as u64) {
             self.send_parity().await;
         }
@@ -257,24 +314,11 @@ impl ShardWriter {
             let crcs = windows_of_pieces(last.slices());
             self.send_windows(shard, last, &crcs).await;
         }
-        while !self.in_flight.is_empty() {
-            self.settle_one().await;
-        }
-        let tuning = &self.client.inner.tuning;
-        let late = tuning.late_finish.duration();
-        let deadline = Instant::now() + tuning.step_timeout.duration() + late;
-        let calls = self.shards.iter().enumerate().filter_map(|(index, shard)| {
-            let connection = shard.connection.clone()?;
-            let finish = FinishBlock { block: self.lease.block.get(), length: shard.sent };
-            let request = request_of(&self.ctx, request::Op::FinishBlock(finish));
-            Some((index, async move { connection.call(&request, Bytes::new(), deadline).await.map(drop) }))
-        });
-        let gathered = gather(calls.collect(), self.scheme.code().data(), late, deadline).await;
-        for (shard, error) in gathered.failed {
-            self.lose(shard, error);
-        }
-        self.ended = true;
-        Ok(())
+    }
+
+    /// Returns how many of the shards or copies contain all bytes of the block.
+    fn needed(&self) -> usize {
+        if self.is_copies { 1 } else { self.scheme.code().data() }
     }
 
     /// Has the container take no more blocks, and writers avoid who failed. What it holds can be read for a while longer than the writer's first token said.
@@ -311,7 +355,7 @@ impl ShardWriter {
             let text = format!("block {block}: {what}; the first failure: {why}");
             Error::new(ErrorCode::Unavailable, text)
         };
-        let needed = self.scheme.code().data();
+        let needed = self.needed();
         if left < needed {
             return Err(give_up(format!("{left} of its shards are left, {needed} are needed to write it elsewhere")));
         }
@@ -335,7 +379,11 @@ impl ShardWriter {
         let mut at = 0;
         while at < self.length {
             let end = (at + self.scheme.stripe_size() as u64).min(self.length);
-            for piece in stripe::read(&self.client, &self.ctx.request_id, source, at..end).await? {
+            let pieces = match self.is_copies {
+                true => copy::read(&self.client, &self.ctx.request_id, source, at..end).await?,
+                false => stripe::read(&self.client, &self.ctx.request_id, source, at..end).await?,
+            };
+            for piece in pieces {
                 let payload = Payload::from(piece.bytes);
                 let crcs = windows_of_pieces(payload.slices());
                 if let Pushed::Broken = copy.chunk(&payload, &crcs).await? {
@@ -353,14 +401,16 @@ impl ShardWriter {
         let block =
             Block { id: self.lease.block.get(), epoch: self.lease.epoch, length: self.length, crc32c: self.crc32c };
         let lost = |shard: usize| self.shards[shard].connection.is_none();
+        // Shards keep their positions; lost copies are left out.
+        let replicas = self.lease.replicas.iter().enumerate().filter(|(shard, _)| !self.is_copies || !lost(*shard));
         Source {
             block,
             offset: 0,
-            replicas: self.lease.replicas.to_vec(),
+            replicas: replicas.map(|(_, target)| target.clone()).collect(),
             token: self.lease.token.clone(),
-            scheme: Some(self.scheme),
+            scheme: (!self.is_copies).then_some(self.scheme),
             decoders: 0,
-            without: (0..self.shards.len()).filter(|shard| lost(*shard)).collect(),
+            without: (0..self.shards.len()).filter(|shard| !self.is_copies && lost(*shard)).collect(),
         }
     }
 }

@@ -8,13 +8,12 @@ use ozone_proto::common::v1::{Block, Durability, Media};
 use ozone_proto::datanode::v1::{PutSmall, request};
 use ozone_rpc::data::Lane;
 
+use super::attempts::Attempts;
 use super::block_writer::request_of;
 use super::gather::gather;
-use super::{Blame, blame};
 use crate::client::Client;
 use crate::context::CallContext;
 use crate::lease::{GrantHold, Size};
-use crate::retry::Backoff;
 
 /// Frames of more than this do not go between small ones.
 const SMALL_LANE_MAX: usize = 64 << 10;
@@ -37,8 +36,8 @@ pub(crate) async fn put(
     let crc32c = combine_windows(&crcs, payload.len() as u64);
     let lane = if payload.len() <= SMALL_LANE_MAX { Lane::Small } else { Lane::Bulk };
     let inner = &client.inner;
-    let mut backoff = Backoff::default();
-    for attempt in 0.. {
+    let mut attempts = Attempts::default();
+    loop {
         let lease = inner.leases.take(client, ctx, replication, Size::Small).await?;
         let put = PutSmall {
             block: lease.block.get(),
@@ -57,16 +56,6 @@ pub(crate) async fn put(
             let block = Block { id: lease.block.get(), epoch: lease.epoch, length: payload.len() as u64, crc32c };
             return Ok((block, lease.hold));
         }
-        client.note_failures(&lease, &gathered.failed)?;
-        let busy = gathered.failed.iter().all(|(_, error)| blame(error) == Blame::Later);
-        let Some((_, error)) = gathered.failed.into_iter().next_back() else { continue };
-        let error = error.context(format_args!("block {}", lease.block));
-        tracing::debug!(block = %lease.block, request_id = &*ctx.request_id, error = %error, "small block is written again elsewhere");
-        if attempt > 0 || busy {
-            backoff.pause(error, ctx.deadline, &*inner.env.rng).await?;
-        } else if tokio::time::Instant::now() >= ctx.deadline {
-            return Err(error);
-        }
+        attempts.failed(client, ctx, &lease, gathered.failed).await?;
     }
-    unreachable!("the loop above ends by return only")
 }

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use ozone_common::env::Env;
 use ozone_common::id::{BlockId, LOCAL_BITS};
 use ozone_common::replication::Replication;
-use ozone_common::{Error, ErrorCode};
+use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_proto::common::v1::{Block, BlockRange, LocatedBlock, NodeAddress, Token};
 use ozone_proto::om::v1::{
     Empty, FailedWriteReply, FileOpened, Grant, KeyFound, KeyInfo, OmRequest, OmResponse, ReportFailedWrite, ShardMap,
@@ -144,7 +144,9 @@ impl FakeOm {
         members.truncate(replication.replicas());
         let min = replication.min_replicas();
         if members.len() < min {
-            return Err(Error::new(ErrorCode::InsufficientDatanodes, "too few"));
+            let text = format!("{replication} needs {min} datanodes; {} are usable", members.len());
+            let retry = if state.nodes.len() < min { RetryClass::Never } else { RetryClass::Same };
+            return Err(Error::new(ErrorCode::InsufficientDatanodes, text).with_retry(retry));
         }
         let container = state.next;
         state.next += 1;

@@ -131,9 +131,9 @@ async fn a_block_that_loses_shards_is_written_elsewhere() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_enough_datanodes_nothing_is_committed() {
+async fn with_fewer_shards_left_than_the_code_needs_nothing_is_committed() {
     let cluster = start(5, "EC/rs-3-2-512k").await;
-    cluster.nodes[2].fault(On::Finish, 0, Fault::Refuse(ErrorCode::VolumeFailed));
+    cluster.nodes[2..].iter().for_each(|node| node.fault(On::Finish, 0, Fault::Refuse(ErrorCode::VolumeFailed)));
     let error = cluster.write(&pattern(4 * CELL), 100_000).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::Unavailable, "{error}");
     // Small ones are kept in copies, for which there are enough.

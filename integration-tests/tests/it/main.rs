@@ -26,6 +26,7 @@ mod managers_restored;
 mod memory;
 mod object_store;
 mod packed;
+mod placement;
 mod racks;
 mod release_fixture;
 mod rollback;

@@ -1,0 +1,151 @@
+//! Acquires a grant although datanodes have failed this client's writes.
+//!
+//! A request names the excluded datanodes. If the SCM cannot place blocks without them, the client probes them:
+//!
+//! | Last failure | Probe | The datanode |
+//! | --- | --- | --- |
+//! | any | no connection | stays excluded |
+//! | lost connection | connects | has restarted, and is used again |
+//! | slow, full or faulty | connects | is used only if needed, the oldest failure first |
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{join, join_all};
+use ozone_common::id::DatanodeId;
+use ozone_common::limits::SMALL_BLOCK_MAX;
+use ozone_common::replication::Replication;
+use ozone_common::{Error, ErrorCode, RetryClass};
+use ozone_proto::om::v1::{self as om, BucketInfo};
+use ozone_rpc::data::{Lane, Target};
+use tokio::time::Instant;
+
+use crate::client::Client;
+use crate::context::CallContext;
+use crate::exclude::Failure;
+use crate::lease::Size;
+
+/// How long a probe waits. The connection attempt continues, so a later probe finds a slow datanode connected.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
+/// Shards can fall back on full copies, so they avoid a datanode for this long after a lost connection,
+const SHARD_RETRY_DISCONNECTED: Duration = Duration::from_secs(1);
+/// and for this long after any other failure.
+const SHARD_RETRY_OTHER: Duration = Duration::from_secs(5);
+/// LIMIT: block ids in a grant that uses excluded datanodes.
+const FORCED_BLOCKS_MAX: u32 = 16;
+
+/// Returns whether `error` says that datanodes are down and the SCM does not expect them shortly.
+pub(crate) fn is_outage(error: &Error) -> bool {
+    error.code == ErrorCode::InsufficientDatanodes && error.retry == RetryClass::Same && error.retry_after_ms.is_none()
+}
+
+/// Returns whether a request with fewer excluded datanodes could succeed.
+fn may_be_due_to_exclusions(error: &Error) -> bool {
+    error.code == ErrorCode::DiskFull
+        || error.code == ErrorCode::InsufficientDatanodes && error.retry != RetryClass::Never
+}
+
+/// Returns how many doubtful datanodes the next request excludes, after `count` were too many.
+const fn fewer(count: usize) -> usize {
+    if count > 8 { count / 2 } else { count - 1 }
+}
+
+impl Client {
+    /// Waits until a key of `size_hint` bytes can be placed in `bucket`. Returns immediately unless the last request
+    /// for such blocks was refused. A server calls it before it reads a body, so that a waiting write holds no memory.
+    ///
+    /// ```no_run
+    /// # use ozone_client::{CallContext, Client, proto::om::v1::BucketInfo};
+    /// # async fn put(client: &Client, ctx: &CallContext, bucket: &BucketInfo) -> Result<(), ozone_common::Error> {
+    /// client.await_placement(ctx, bucket, Some(8 << 20)).await?;
+    /// let writer = client.writer(ctx, bucket, Some(8 << 20))?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// The error that the write would end with, such as `InsufficientDatanodes`.
+    pub async fn await_placement(
+        &self,
+        ctx: &CallContext,
+        bucket: &BucketInfo,
+        size_hint: Option<u64>,
+    ) -> Result<(), Error> {
+        let leases = &self.inner.leases;
+        let needs_blocks = |length: &u64| *length > u64::from(bucket.inline_max);
+        let Some(length) = size_hint.filter(|length| leases.has_refusal() && needs_blocks(length)) else {
+            return Ok(());
+        };
+        let replication: Replication = bucket.replication.parse()?;
+        if length <= SMALL_BLOCK_MAX as u64 {
+            return leases.await_ids(self, ctx, replication.small(), Size::Small).await;
+        }
+        match leases.await_ids(self, ctx, replication, Size::Large).await {
+            Err(error) if replication.scheme().is_some() && is_outage(&error) => {
+                leases.await_ids(self, ctx, replication.small(), Size::Large).await
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Acquires a grant. Also returns whether it may use datanodes that are still excluded.
+    pub(crate) async fn acquire_placed(
+        &self,
+        ctx: &CallContext,
+        replication: Replication,
+        request: om::AcquireGrant,
+    ) -> Result<(om::Grant, bool), Error> {
+        let excluded = &self.inner.excluded;
+        let ask = |blocks: u32, nodes: Vec<DatanodeId>| {
+            let exclude = nodes.iter().map(|node| Bytes::copy_from_slice(node.as_bytes())).collect();
+            self.acquire_grant_once(ctx, om::AcquireGrant { blocks, exclude, ..request.clone() })
+        };
+        let failures = excluded.failures();
+        let refusal = match ask(request.blocks, failures.iter().map(|failure| failure.node).collect()).await {
+            Err(error) if may_be_due_to_exclusions(&error) => error,
+            outcome => return Ok((outcome?, false)),
+        };
+        let usable = join_all(failures.iter().map(|failure| self.is_worth_trying(failure, replication))).await;
+        let (mut down, mut doubtful, mut is_any_back) = (Vec::new(), Vec::new(), false);
+        for (failure, is_usable) in failures.iter().zip(usable) {
+            let node = failure.node;
+            if !is_usable {
+                down.push(node);
+            } else if failure.is_disconnect {
+                excluded.remove(node);
+                is_any_back = true;
+            } else {
+                doubtful.push(node);
+            }
+        }
+        let mut count = match doubtful.len() {
+            all if is_any_back => all,
+            0 => return Err(refusal),
+            all => fewer(all),
+        };
+        loop {
+            let is_forced = count < doubtful.len();
+            let blocks = if is_forced { request.blocks.min(FORCED_BLOCKS_MAX) } else { request.blocks };
+            match ask(blocks, [&down[..], &doubtful[..count]].concat()).await {
+                Err(error) if count > 0 && may_be_due_to_exclusions(&error) => count = fewer(count),
+                outcome => return Ok((outcome?, is_forced)),
+            }
+        }
+    }
+
+    async fn is_worth_trying(&self, failure: &Failure, replication: Replication) -> bool {
+        let rest = if failure.is_disconnect { SHARD_RETRY_DISCONNECTED } else { SHARD_RETRY_OTHER };
+        let is_too_recent = replication.scheme().is_some() && failure.at.elapsed() < rest;
+        match &failure.target {
+            _ if is_too_recent => false,
+            Some(target) => self.connects(target).await,
+            None => true,
+        }
+    }
+
+    /// Both connections are needed: one of them can still look open after the datanode's host has vanished.
+    async fn connects(&self, target: &Target) -> bool {
+        let deadline = Instant::now() + PROBE_TIMEOUT;
+        let connect = |lane| self.inner.data.connection(target, lane, deadline);
+        matches!(join(connect(Lane::Small), connect(Lane::Bulk)).await, (Ok(_), Ok(_)))
+    }
+}

@@ -1,0 +1,56 @@
+//! Decides whether and when a block that could not be started is tried in another container.
+
+use ozone_common::id::ContainerId;
+use ozone_common::{Error, ErrorCode};
+use tokio::time::Instant;
+
+use super::{Blame, blame};
+use crate::client::Client;
+use crate::context::CallContext;
+use crate::lease::BlockLease;
+use crate::retry::Backoff;
+
+/// LIMIT: containers that one block tries without a pause. A datanode's restart closes all its open containers, and the
+/// client can hold ids in each of them.
+const QUICK_MAX: usize = 32;
+/// Attempts that must end on full disks before the cluster counts as full. Each one uses other datanodes if it can.
+const FULL_ATTEMPTS: u32 = 3;
+
+/// The failed attempts of one block.
+#[derive(Default)]
+pub(super) struct Attempts {
+    containers: Vec<ContainerId>,
+    full: u32,
+    backoff: Backoff,
+}
+
+impl Attempts {
+    /// Records the failures of a lease's replicas, and returns when the next attempt is due.
+    ///
+    /// # Errors
+    /// The last failure, if the deadline would pass or no further attempt can succeed.
+    pub(super) async fn failed(
+        &mut self,
+        client: &Client,
+        ctx: &CallContext,
+        lease: &BlockLease,
+        mut failed: Vec<(usize, Error)>,
+    ) -> Result<(), Error> {
+        if let Err(error) = client.note_failures(lease, &failed) {
+            self.full += 1;
+            if error.code != ErrorCode::DiskFull || self.full == FULL_ATTEMPTS {
+                return Err(error);
+            }
+        }
+        let is_busy = failed.iter().all(|(_, error)| blame(error) == Blame::Later);
+        let Some((_, error)) = failed.pop() else { return Ok(()) };
+        let error = error.context(format_args!("write block {}", lease.block));
+        tracing::debug!(request_id = &*ctx.request_id, %error, "the block is tried in another container");
+        let container = lease.block.container();
+        if is_busy || self.containers.len() == QUICK_MAX || self.containers.contains(&container) {
+            return self.backoff.pause(error, ctx.deadline, &*client.inner.env.rng).await;
+        }
+        self.containers.push(container);
+        if Instant::now() < ctx.deadline { Ok(()) } else { Err(error) }
+    }
+}

@@ -1,0 +1,154 @@
+//! Writes while datanodes are down or restarting, and the release of spent grants.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use ozone_client::proto::om::v1::BucketInfo;
+use ozone_client::{Tuning, Written};
+use ozone_common::ErrorCode;
+use ozone_common::config::TimeSpan;
+
+use crate::cluster::{Cluster, bucket, ctx, pattern, tuning};
+use crate::fake_datanode::{FakeDatanode, Fault, On};
+
+const MIB: usize = 1 << 20;
+const CODED: &str = "EC/rs-3-2-512k";
+
+/// Exclusions never age out here, and no datanode counts as late on a busy machine.
+async fn start(nodes: u8, replication: &'static str) -> Cluster {
+    let (late, exclude_for) = (TimeSpan::secs(5), TimeSpan::secs(600));
+    let tuning = Tuning { late_replica: late, late_finish: late, exclude_for, ..tuning() };
+    let mut cluster = Cluster::start(nodes, tuning).await;
+    cluster.replication = replication;
+    cluster
+}
+
+/// Returns once the datanode's port is closed.
+fn kill(node: &FakeDatanode) {
+    node.kill();
+    while std::net::TcpStream::connect((&*node.address.host, node.address.data_port as u16)).is_ok() {
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+fn restart(node: &Arc<FakeDatanode>) {
+    let node = node.clone();
+    std::thread::spawn(move || node.restart()).join().unwrap();
+}
+
+/// Returns the number of datanodes that hold each block: 5 for shards, 3 for copies.
+fn widths(cluster: &Cluster, written: &Written) -> Vec<usize> {
+    written.blocks.iter().map(|block| cluster.om.members(block.id).len()).collect()
+}
+
+async fn eventually(what: &str, condition: impl AsyncFn() -> bool) {
+    let started = Instant::now();
+    while !condition().await {
+        assert!(started.elapsed() < Duration::from_secs(60), "{what}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn spent_grants_are_released_once_no_writer_holds_them() {
+    let cluster = Cluster::start(3, Tuning { lease_blocks_max: 1, ..tuning() }).await;
+    let held = cluster.write(&pattern(100), 100).await.unwrap();
+    let mut spent = Vec::new();
+    for _ in 0..20 {
+        spent.extend(cluster.write(&pattern(100), 100).await.unwrap().grants);
+    }
+    let is_released = |grant: &u64| cluster.om.state.lock().released.contains(grant);
+    eventually("spent grants are released", async || spent.iter().all(is_released)).await;
+    let grant = held.grants[0];
+    assert!(!is_released(&grant), "its block is not committed yet");
+    drop(held);
+    eventually("the last one is released", async || is_released(&grant)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rolling_restart_fails_no_write() {
+    for length in [5000, 3 * MIB] {
+        let cluster = start(3, "RATIS/THREE").await;
+        for node in cluster.nodes.iter().cycle().take(6) {
+            kill(node);
+            cluster.write(&pattern(length), MIB).await.unwrap();
+            restart(node);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_outage_is_reported_with_its_numbers_and_ends_when_a_datanode_is_back() {
+    let cluster = start(3, "RATIS/THREE").await;
+    cluster.nodes[..2].iter().for_each(|node| kill(node));
+    let started = Instant::now();
+    for _ in 0..10 {
+        let error = cluster.write(&pattern(5000), 5000).await.unwrap_err();
+        assert_eq!(error.code, ErrorCode::InsufficientDatanodes);
+        assert!(error.message.contains("needs 2 datanodes; 1 are usable"), "{error}");
+    }
+    assert!(started.elapsed() < Duration::from_secs(15), "only the first write waits, and not until its deadline");
+    let (ctx, bucket) = (ctx(60_000), bucket(100));
+    let admit = |length| cluster.client.await_placement(&ctx, &bucket, Some(length));
+    assert_eq!(admit(5000).await.unwrap_err().code, ErrorCode::InsufficientDatanodes);
+    admit(100).await.expect("an inline value needs no datanode");
+    restart(&cluster.nodes[0]);
+    eventually("writes are admitted", async || admit(5000).await.is_ok()).await;
+    cluster.write(&pattern(5000), 5000).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn shards_fall_back_on_copies_while_a_datanode_is_down() {
+    let cluster = start(5, CODED).await;
+    let data = pattern(3 * MIB + 77);
+    kill(&cluster.nodes[1]);
+    assert_eq!(widths(&cluster, &cluster.write(&data, 100_000).await.unwrap()), [3, 3, 3]);
+    for lost in [0, 2] {
+        cluster.nodes[lost].fault(On::Read, 0, Fault::Refuse(ErrorCode::BlockNotFound));
+    }
+    assert!(cluster.read(0..data.len() as u64).await.unwrap() == data, "two more datanodes may be lost");
+    restart(&cluster.nodes[1]);
+    let has_shards = async || widths(&cluster, &cluster.write(&data, 100_000).await.unwrap())[0] == 5;
+    eventually("shards are written again", has_shards).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_block_that_loses_a_shard_without_a_spare_datanode_moves_to_copies() {
+    let data = pattern(MIB + 300_077);
+    for (on, after) in [(On::Open, 0), (On::Chunk, 0), (On::Chunk, 1), (On::Finish, 0)] {
+        let cluster = start(5, CODED).await;
+        cluster.nodes[0].fault(on, after, Fault::Refuse(ErrorCode::VolumeFailed));
+        let written = cluster.write(&data, 100_000).await.unwrap_or_else(|error| panic!("{on:?} {after}: {error}"));
+        assert!(widths(&cluster, &written).iter().all(|width| *width == 3), "{on:?} {after}");
+        assert!(cluster.read(0..data.len() as u64).await.unwrap() == data, "{on:?} {after}");
+        cluster.check_none_is_left_open().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_block_in_copies_that_loses_one_is_never_committed_with_fewer() {
+    let cluster = start(5, CODED).await;
+    kill(&cluster.nodes[0]);
+    let data = pattern(MIB + 400_000);
+    let bucket = BucketInfo { replication: CODED.into(), ..bucket(0) };
+    let mut writer = cluster.client.writer(&ctx(60_000), &bucket, None).unwrap();
+    writer.write(Bytes::from(data.clone())).await.unwrap();
+    kill(&cluster.nodes[1]);
+    let written = writer.finish().await.unwrap();
+    cluster.check(&data, &written);
+    for block in &written.blocks {
+        let survivors: Vec<_> = cluster.nodes[2..].iter().map(|node| node.address.datanode.clone()).collect();
+        assert_eq!(cluster.om.members(block.id), survivors);
+    }
+    kill(&cluster.nodes[2]);
+    let error = cluster.write(&data, 100_000).await.unwrap_err();
+    assert!(error.message.contains("needs 3 datanodes; 2 are usable"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_that_is_too_small_for_the_code_gets_no_copies() {
+    let cluster = start(4, CODED).await;
+    let error = cluster.write(&pattern(3 * MIB), MIB).await.unwrap_err();
+    assert!(error.message.contains("needs 5 datanodes; 4 are usable"), "{error}");
+}
