@@ -119,7 +119,8 @@ impl Client {
         }
         let mut count = match doubtful.len() {
             all if is_any_back => all,
-            0 => return Err(refusal),
+            0 if down.is_empty() => return Err(refusal),
+            0 => return Err(refusal.context(format_args!("{} datanodes failed writes and are not back", down.len()))),
             all => fewer(all),
         };
         loop {

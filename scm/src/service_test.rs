@@ -219,6 +219,9 @@ async fn a_refusal_names_the_numbers_and_says_whether_to_wait() {
     expect("THREE", &[1, 2], Same, "needs 2 datanodes; 3 are known, 3 healthy, 2 excluded").await;
     drop(all);
     let _one = beating(&nodes[..1]);
+    expect("THREE", &[], Same, "needs 2 datanodes; 3 are known, 1 healthy").await;
+    let [_first, second, third] = nodes;
+    drop((second, third));
     expect("THREE", &[], Never, "needs 2 datanodes; 3 are known, 1 healthy").await;
     expect("xor-2-1-1024k", &[], Same, "needs 3 datanodes; 3 are known, 1 healthy").await;
     scm.stop().await;

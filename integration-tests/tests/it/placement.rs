@@ -11,7 +11,9 @@ const MIB: u64 = 1 << 20;
 /// Returns whether a `freon` line succeeds, or its error output.
 fn freon(cluster: &Cluster, line: &str) -> Result<(), String> {
     let line = format!("freon {line}");
-    let output = cluster.ozone(&line.split(' ').collect::<Vec<_>>()).output().expect("the program starts");
+    let mut command = cluster.ozone(&line.split(' ').collect::<Vec<_>>());
+    // `freon` measures the listed processes, and some of them were killed.
+    let output = command.env_remove("OZONE_PIDS").output().expect("the program starts");
     let text = String::from_utf8_lossy(&output.stderr) + String::from_utf8_lossy(&output.stdout);
     if output.status.success() { Ok(()) } else { Err(text.into_owned()) }
 }
@@ -47,10 +49,9 @@ fn a_restarted_om_serves_reads_without_the_quorum_of_the_scm() {
         let newest = members.iter().filter_map(|member| member["matched"].as_u64()).max()?;
         members.iter().any(|member| member["address"] == survivor && member["matched"] == newest).then_some(())
     });
-    ["scm1", "scm2"].iter().for_each(|role| drop(cluster.kill_role(role)));
-    let om = cluster.roles().into_iter().find(|role| role.name.starts_with("om")).expect("an OM").name;
-    let again = cluster.kill_role(&om);
-    cluster.revive(&om, again);
+    ["scm", "scm2"].iter().for_each(|role| drop(cluster.kill_role(role)));
+    let om = cluster.kill_role("om");
+    cluster.revive("om", om);
     eventually("the keys are read", || freon(&cluster, &format!("ockv {load}")).ok());
 }
 

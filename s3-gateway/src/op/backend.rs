@@ -43,6 +43,15 @@ macro_rules! backend {
                     request: om::$request,
                 ) -> impl Future<Output = Result<$answer, Error>> + Send;
             )*
+            /// `Client::await_placement`.
+            fn await_placement(
+                &self,
+                _ctx: &CallContext,
+                _bucket: &om::BucketInfo,
+                _size_hint: Option<u64>,
+            ) -> impl Future<Output = Result<(), Error>> + Send {
+                std::future::ready(Ok(()))
+            }
             /// `Client::writer`.
             fn writer(
                 &self,
@@ -72,6 +81,14 @@ macro_rules! backend {
                     Client::$method(self, ctx, request)
                 }
             )*
+            fn await_placement(
+                &self,
+                ctx: &CallContext,
+                bucket: &om::BucketInfo,
+                size_hint: Option<u64>,
+            ) -> impl Future<Output = Result<(), Error>> + Send {
+                Client::await_placement(self, ctx, bucket, size_hint)
+            }
             fn writer(
                 &self,
                 ctx: &CallContext,

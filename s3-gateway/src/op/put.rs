@@ -102,6 +102,8 @@ impl<B: Backend> Gateway<B> {
         if let Some(length) = announced.filter(|length| *length > PUT_LENGTH_MAX) {
             return Err(too_large(length));
         }
+        // ORDER: before memory is reserved, so that a write that waits for datanodes holds none.
+        self.client.await_placement(&place.ctx, bucket, announced).await?;
         let _reservation = self.reserve_write(announced.unwrap_or(u64::MAX)).await?;
         body.want(kept);
         let (mut writer, salt) = self.write(place, bucket, announced, lock)?;

@@ -115,7 +115,7 @@ fn placements(
 /// | Situation | Retry class | Delay hint | The writer |
 /// | --- | --- | --- | --- |
 /// | the SCM has just started and awaits datanodes | `Same` | set | waits until its deadline |
-/// | the writer excluded datanodes | `Same` | none | probes them, and waits briefly |
+/// | datanodes are excluded, or silent but connected | `Same` | none | probes them, and waits briefly |
 /// | datanodes are down, and the blocks are erasure-coded | `Same` | none | writes full copies |
 /// | datanodes are down, or the cluster has too few | `Never` | none | fails at once |
 fn refusal(scm: &Scm, insufficient: Insufficient) -> Result<Error> {
@@ -127,9 +127,10 @@ fn refusal(scm: &Scm, insufficient: Insufficient) -> Result<Error> {
     let leaving = operation::all(&*store).map_err(storage)?;
     let mut registered = node::all(&*store).map_err(storage)?;
     registered.retain(|node| !leaving.iter().any(|(id, operation)| *id == node.id && !operation.is_maintenance()));
-    let is_any_awaited = {
+    let (is_any_awaited, connected) = {
         let seen = scm.seen.lock();
-        registered.iter().any(|node| seen.nodes.get(node.id).is_none())
+        let nodes = || registered.iter().map(|node| seen.nodes.get(node.id));
+        (nodes().any(|node| node.is_none()), nodes().flatten().filter(|node| node.stream != 0).count())
     };
     let uptime = scm.env.clock.boot().saturating_sub(scm.started);
     if uptime < scm.config.degraded_after.duration() || is_any_awaited && uptime < scm.config.stale_after.duration() {
@@ -142,6 +143,7 @@ fn refusal(scm: &Scm, insufficient: Insufficient) -> Result<Error> {
         return Ok(error.with_retry(RetryClass::Never));
     }
     error.message += "; `ozone admin datanode list` shows their state";
-    let is_final = healthy < needed && replication.scheme().is_none();
+    // After a pause of the SCM itself, connected datanodes look STALE until their next heartbeat is processed.
+    let is_final = healthy.max(connected) < needed && replication.scheme().is_none();
     Ok(if is_final { error.with_retry(RetryClass::Never) } else { error })
 }
