@@ -14,7 +14,7 @@ use ozone_consensus::network::{self, Member, MemberConfig, Service};
 use ozone_kvstore::rocks::{Memory, RocksOptions};
 use ozone_proto::consensus::v1::members_server::MembersServer;
 use ozone_rpc::session::{SessionConfig, service};
-use ozone_rpc::{channel, listener, status_http};
+use ozone_rpc::{channel, grpc, listener, status_http};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -224,10 +224,10 @@ pub(crate) async fn serve<L: Log>(
     sessions.allow_clients = !config.security_enabled;
     let om = Arc::new(Om::new(log, config, secret.cluster, secret.token_key(), env, scm));
     let tasks = om.tasks.clone();
-    let router = channel::server().add_service(service(sessions, om.clone())).add_optional_service(members);
+    let routes = members.into_iter().fold(grpc::Routes::new(service(sessions, om.clone())), grpc::Routes::add_service);
     let stop = shutdown.clone();
     tasks.spawn(async move {
-        if let Err(error) = listener::serve(rpc, router, stop.clone()).await {
+        if let Err(error) = grpc::serve(rpc, channel::server(), routes, grpc::Limits::default(), stop.clone()).await {
             tracing::error!(%error, "the OM's server failed; stopping");
             stop.cancel();
         }

@@ -70,7 +70,7 @@ async fn open(address: &str, endpoint: Endpoint) -> Result<Channel, Error> {
         .map_err(|error| Error::new(ErrorCode::Unavailable, format!("connect to {address}: {}", innermost(&error))))
 }
 
-/// A gRPC server with our settings; services are added to it, and [`crate::listener::serve`] runs it.
+/// A gRPC server with our settings; [`crate::grpc::serve`] runs it.
 pub fn server() -> Server {
     Server::builder()
         .tcp_nodelay(true)

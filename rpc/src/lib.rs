@@ -3,6 +3,8 @@
 //! - [`session`]: numbered calls to the OM and the SCM, many on one gRPC stream, batched both ways.
 //! - [`data`], [`frame`]: block data to and from datanodes, framed over TCP.
 //! - [`channel`], [`listener`]: where connections are made and ports bound, and nowhere else.
+//! - [`grpc`]: the gRPC server of the OM and the SCM, with its limits on connections and first messages.
+//! - [`pacing`]: keeps the buffers of a slow client's connection small.
 //! - [`socket`]: what TCP connections for payload are set to.
 //! - [`stall`]: an end to clients that take nothing of what is sent to them.
 //! - [`status`]: our errors as gRPC statuses.
@@ -14,8 +16,10 @@ pub mod data;
 pub mod frame;
 #[cfg(test)]
 mod fuzz_test;
+pub mod grpc;
 pub mod kafka;
 pub mod listener;
+pub mod pacing;
 pub mod session;
 pub mod socket;
 pub mod stall;

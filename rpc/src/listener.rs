@@ -16,7 +16,7 @@ use tokio_util::task::TaskTracker;
 use tonic::transport::server::{Router, TcpIncoming};
 
 /// Connections waiting to be accepted.
-const BACKLOG: u32 = 1024;
+const BACKLOG: u32 = 4096;
 
 /// Refuses addresses that others can reach while security is off.
 ///
@@ -68,6 +68,8 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     // Connections of a former run in TIME_WAIT must not keep a restarted role from its port.
     socket.set_reuseaddr(true)?;
+    // Accepted connections inherit this.
+    crate::socket::keep_alive(&socket)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
 }
@@ -124,7 +126,8 @@ pub async fn accept<F>(
     connections.wait().await;
 }
 
-/// Serves gRPC on `listener` until `shutdown`, then until the calls in progress have ended.
+/// Serves gRPC on `listener` until `shutdown`, then until the calls in progress have ended. Connections are not limited;
+/// roles use [`crate::grpc::serve`].
 ///
 /// Sessions end by their own copy of the token (`session::SessionConfig::shutdown`); other streaming services must watch
 /// `shutdown` too, or this waits for their clients.

@@ -2,11 +2,19 @@
 
 use std::io;
 use std::net::IpAddr;
+use std::os::fd::{AsFd, AsRawFd};
+use std::time::Duration;
 
+use rustix::net::sockopt;
 use tokio::net::TcpStream;
 
 /// The congestion control that every Linux has, and allows to every user.
 const UNPACED: &str = "reno";
+
+/// TCP keep-alive: the silence before the first probe, the time between probes, and the probes that may go unanswered.
+const KEEP_ALIVE_IDLE: Duration = Duration::from_secs(60);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+const KEEP_ALIVE_PROBES: u32 = 6;
 
 /// Has what is written go out at once; within one host, without pacing too.
 ///
@@ -25,6 +33,33 @@ pub fn tune(stream: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
+/// Enables TCP keep-alive, so that a connection to a host that lost power or its network ends after two minutes.
+pub(crate) fn keep_alive(socket: &impl AsFd) -> io::Result<()> {
+    sockopt::set_socket_keepalive(socket, true)?;
+    sockopt::set_tcp_keepidle(socket, KEEP_ALIVE_IDLE)?;
+    sockopt::set_tcp_keepintvl(socket, KEEP_ALIVE_INTERVAL)?;
+    Ok(sockopt::set_tcp_keepcnt(socket, KEEP_ALIVE_PROBES)?)
+}
+
+/// Returns the bytes in the kernel's send queue that the peer has not acknowledged.
+#[expect(unsafe_code, reason = "neither std nor rustix wraps SIOCOUTQ")]
+pub(crate) fn unacknowledged_bytes(stream: &TcpStream) -> io::Result<usize> {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: the descriptor is open while `stream` is borrowed, and this request writes one `c_int`.
+    let status = unsafe { libc::ioctl(stream.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+    if status == 0 { Ok(bytes as usize) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Limits the unsent bytes that the kernel queues for a connection; 0 restores the system's default.
+#[expect(unsafe_code, reason = "neither std nor rustix wraps TCP_NOTSENT_LOWAT")]
+pub(crate) fn limit_unsent_bytes(stream: &TcpStream, bytes: u32) -> io::Result<()> {
+    let (value, size) = ((&raw const bytes).cast(), size_of::<u32>() as libc::socklen_t);
+    // SAFETY: the descriptor is open while `stream` is borrowed, and `value` points to `size` readable bytes.
+    let status =
+        unsafe { libc::setsockopt(stream.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, value, size) };
+    if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
 fn is_one_host(own: IpAddr, peer: IpAddr) -> bool {
     own == peer || peer.to_canonical().is_loopback()
 }
@@ -32,6 +67,15 @@ fn is_one_host(own: IpAddr, peer: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn accepted_connections_have_keep_alive() {
+        let listener = crate::listener::bind("127.0.0.1:0", false).await.unwrap();
+        let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (accepted, _) = listener.accept().await.unwrap();
+        assert!(sockopt::socket_keepalive(&accepted).unwrap());
+        assert_eq!(sockopt::tcp_keepidle(&accepted).unwrap(), KEEP_ALIVE_IDLE);
+    }
 
     #[tokio::test]
     async fn only_connections_within_a_host_lose_their_congestion_control() {

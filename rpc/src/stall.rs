@@ -1,25 +1,68 @@
-//! Ends connections whose client does not take what is sent to it: each holds memory that others wait for.
+//! Ends connections whose client has stopped reading.
 
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::io::AsyncWrite;
-use tokio::time::{Sleep, sleep};
+use tokio::net::TcpStream;
+use tokio::net::tcp::OwnedWriteHalf;
+use tokio::time::{Instant, Sleep, sleep};
 
-/// A writer that fails once nothing could be written for `patience`. A timer exists only while a write waits.
+use crate::pacing::Pacing;
+use crate::socket::{limit_unsent_bytes, unacknowledged_bytes};
+
+/// Unsent bytes that the kernel queues while [`Pacing`] asks for small buffers. By default it queues megabytes, and a
+/// few thousand slow downloads would use up the TCP memory of the whole host.
+const UNSENT_SMALL: u32 = 128 << 10;
+
+/// A writer that fails once the client has made no progress for `patience`. A timer exists only while a write waits.
 pub struct StallLimit<W> {
     writer: W,
     patience: Duration,
-    waiting: Option<Pin<Box<Sleep>>>,
+    waiting: Option<Waiting>,
+    socket: Option<Socket<W>>,
+}
+
+/// The TCP socket behind a writer.
+struct Socket<W> {
+    of: fn(&W) -> &TcpStream,
+    pacing: Arc<Pacing>,
+    has_small_buffers: bool,
+}
+
+struct Waiting {
+    timer: Pin<Box<Sleep>>,
+    /// Length of the kernel's send queue when the timer last fired.
+    queued: Option<usize>,
+}
+
+impl StallLimit<OwnedWriteHalf> {
+    /// Wraps a TCP socket. Bytes that the client takes from the kernel's send queue count as progress, even if they are
+    /// too few for the next write to succeed. The length of that queue follows `pacing`.
+    pub fn of_socket(writer: OwnedWriteHalf, patience: Duration, pacing: Arc<Pacing>) -> Self {
+        let socket = Socket { of: OwnedWriteHalf::as_ref, pacing, has_small_buffers: false };
+        Self { socket: Some(socket), ..Self::new(writer, patience) }
+    }
 }
 
 impl<W> StallLimit<W> {
-    /// Wraps a writer.
+    /// Wraps a writer. Only a successful write counts as progress.
     pub fn new(writer: W, patience: Duration) -> Self {
-        Self { writer, patience, waiting: None }
+        Self { writer, patience, waiting: None, socket: None }
+    }
+
+    fn resize_send_queue(&mut self) -> io::Result<()> {
+        if let Some(socket) = &mut self.socket
+            && socket.has_small_buffers != socket.pacing.has_small_buffers()
+        {
+            socket.has_small_buffers = !socket.has_small_buffers;
+            limit_unsent_bytes((socket.of)(&self.writer), if socket.has_small_buffers { UNSENT_SMALL } else { 0 })?;
+        }
+        Ok(())
     }
 
     fn limit<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
@@ -27,14 +70,26 @@ impl<W> StallLimit<W> {
             self.waiting = None;
             return written;
         }
-        let patience = self.patience;
-        let waiting = self.waiting.get_or_insert_with(|| Box::pin(sleep(patience)));
-        waiting.as_mut().poll(cx).map(|()| Err(io::Error::new(io::ErrorKind::TimedOut, "the client takes no bytes")))
+        // The first sample of the send queue is taken after a short wait, so that fast clients cost no system call.
+        let first = if self.socket.is_some() { self.patience / 8 } else { self.patience };
+        let waiting = self.waiting.get_or_insert_with(|| Waiting { timer: Box::pin(sleep(first)), queued: None });
+        loop {
+            ready!(waiting.timer.as_mut().poll(cx));
+            let queued = self.socket.as_ref().map(|socket| unacknowledged_bytes((socket.of)(&self.writer)));
+            let queued = queued.transpose()?;
+            if queued == waiting.queued {
+                let text = format!("the client has read nothing for {:?}", self.patience);
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, text)));
+            }
+            waiting.queued = queued;
+            waiting.timer.as_mut().reset(Instant::now() + self.patience);
+        }
     }
 }
 
 impl<W: AsyncWrite + Unpin> AsyncWrite for StallLimit<W> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.resize_send_queue()?;
         let written = Pin::new(&mut self.writer).poll_write(cx, bytes);
         self.limit(cx, written)
     }
@@ -44,6 +99,7 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for StallLimit<W> {
         cx: &mut Context<'_>,
         pieces: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.resize_send_queue()?;
         let written = Pin::new(&mut self.writer).poll_write_vectored(cx, pieces);
         self.limit(cx, written)
     }
@@ -58,5 +114,36 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for StallLimit<W> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.writer).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+
+    use tokio::io::AsyncWriteExt;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_client_is_cut_off_only_after_it_has_stopped_reading() {
+        const PATIENCE: Duration = Duration::from_secs(2);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        rustix::net::sockopt::set_socket_recv_buffer_size(&client, 64 << 10).unwrap();
+        let (_read, write) = listener.accept().await.unwrap().0.into_split();
+        // A blocked write resumes when a third of the send buffer is free, which takes this client over 4 s.
+        let reading = tokio::task::spawn_blocking(move || {
+            for _ in 0..20 {
+                client.read_exact(&mut [0; 64 << 10]).unwrap();
+                std::thread::sleep(Duration::from_millis(250));
+            }
+            client
+        });
+        let mut writer = StallLimit::of_socket(write, PATIENCE, Pacing::new());
+        let error = writer.write_all(&vec![0; 64 << 20]).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        assert!(reading.is_finished(), "cut off while the client was reading");
     }
 }

@@ -13,7 +13,7 @@ use ozone_proto::consensus::v1::members_server::MembersServer;
 use ozone_proto::scm::v1::heartbeats_server::HeartbeatsServer;
 use ozone_rpc::session::hello::Doorkeeper;
 use ozone_rpc::session::{SessionConfig, service};
-use ozone_rpc::{channel, listener, status_http};
+use ozone_rpc::{channel, grpc, listener, status_http};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -226,15 +226,17 @@ pub(crate) async fn serve(
     };
     let mut sessions = SessionConfig::new(SESSIONS, PeerRole::Scm, secret, env, shutdown.clone());
     sessions.allow_clients = !scm.config.security_enabled;
-    let router = channel::server_of_many().add_service(service(sessions, Arc::new(Calls(scm.clone())))).add_service(
+    let routes = grpc::Routes::new(service(sessions, Arc::new(Calls(scm.clone())))).add_service(
         HeartbeatsServer::new(heartbeats)
             .max_decoding_message_size(ozone_common::limits::RPC_MESSAGE_MAX)
             .max_encoding_message_size(ozone_common::limits::RPC_MESSAGE_MAX),
     );
-    let router = router.add_optional_service(members);
+    let routes = members.into_iter().fold(routes, grpc::Routes::add_service);
     let stop = shutdown.clone();
     tasks.spawn(async move {
-        if let Err(error) = listener::serve(rpc, router, stop.clone()).await {
+        if let Err(error) =
+            grpc::serve(rpc, channel::server_of_many(), routes, grpc::Limits::default(), stop.clone()).await
+        {
             tracing::error!(%error, "the SCM's server failed; stopping");
             stop.cancel();
         }

@@ -189,6 +189,7 @@ async fn connect(pool: Arc<Pool>, target: Target, lane: Lane) -> Result<Arc<Conn
 async fn open(pool: &Pool, target: &Target, lane: Lane) -> Result<Arc<Connection>, IoError> {
     let socket = TcpStream::connect((&*target.host, target.port)).await?;
     crate::socket::tune(&socket)?;
+    crate::socket::keep_alive(&socket)?;
     let mut io = Io::new(socket);
     let local = greet(pool, target, &mut io).await?.local.filter(|_| pool.options.local);
     if let Some(local) = local {

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -48,19 +48,22 @@ pub struct DataServerConfig {
     pub handling_bytes_max: usize,
     /// Bytes of answers queued on one connection from which on [`Responder::room`] waits.
     pub queued_bytes_max: usize,
+    /// A connection that carries no request for one to two times this long is closed.
+    pub idle_timeout: Duration,
     /// Whether clients on this host are shown the way past the network.
     pub local: bool,
 }
 
 impl DataServerConfig {
-    /// The defaults: 4096 connections, 32 MiB handled and 8 MiB queued per connection.
+    /// The defaults: 16,384 connections, 32 MiB handled and 8 MiB queued per connection, one idle hour.
     pub fn new(cluster: ClusterId, datanode: DatanodeId) -> Self {
         Self {
             cluster,
             datanode,
-            connections_max: 4096,
+            connections_max: 16_384,
             handling_bytes_max: 32 << 20,
             queued_bytes_max: 8 << 20,
+            idle_timeout: Duration::from_secs(3600),
             local: true,
         }
     }
@@ -105,6 +108,11 @@ pub trait DataHandler: Send + Sync + 'static {
 
     /// A client that greeted sends its first request.
     fn open(&self, peer: PeerInfo) -> Self::Connection;
+
+    /// Returns `Pending` while the connection must not be read (back pressure), and wakes the task afterwards.
+    fn poll_ready(&self, _connection: &Self::Connection, _cx: &mut Context<'_>) -> Poll<()> {
+        Poll::Ready(())
+    }
 
     /// Takes one request; requests of a connection come in order, one at a time. Must not block: work that may is handed
     /// to other threads together with `reply`.
@@ -279,7 +287,10 @@ pub async fn serve<H: DataHandler>(
             }
             Ok(_) => {
                 server.refused.increment(1);
-                tracing::warn!(limit = server.config.connections_max, "too many connections: one more is closed");
+                if let Some(held_back) = server.refusal_lines.pass() {
+                    let limit = server.config.connections_max;
+                    tracing::warn!(limit, held_back, "too many connections: one more is closed");
+                }
             }
             Err(error) => {
                 // Out of file descriptors, mostly: accepting again at once would spin.
@@ -427,6 +438,8 @@ impl<H: DataHandler> Server<H> {
     ) -> Result<(), IoError> {
         let mut stopping = std::pin::pin!(self.shutdown.cancelled());
         let mut drain = None;
+        let mut idle_check = std::pin::pin!(tokio::time::sleep(self.config.idle_timeout));
+        let mut was_used = false;
         std::future::poll_fn(|cx| {
             if drain.is_none() && stopping.as_mut().poll(cx).is_ready() {
                 drain = Some(Box::pin(tokio::time::sleep(DRAIN_TIMEOUT)));
@@ -444,8 +457,15 @@ impl<H: DataHandler> Server<H> {
                     reads = Reads::Full;
                     break;
                 }
+                if session.state.as_ref().is_some_and(|state| self.handler.poll_ready(state, cx).is_pending()) {
+                    was_used = true;
+                    break;
+                }
                 match io.poll_frame(cx) {
-                    Poll::Ready(Ok(frame)) => self.take(frame, outbox, session)?,
+                    Poll::Ready(Ok(frame)) => {
+                        was_used = true;
+                        self.take(frame, outbox, session)?;
+                    }
                     Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                     Poll::Pending => break,
                 }
@@ -458,6 +478,13 @@ impl<H: DataHandler> Server<H> {
             if reads == Reads::Full && outbox.change(|state| state.handling) < self.config.handling_bytes_max {
                 // Answered between the two looks, before the waker was in place.
                 cx.waker().wake_by_ref();
+            }
+            while idle_check.as_mut().poll(cx).is_ready() {
+                if !std::mem::take(&mut was_used) {
+                    let text = format!("no request came for {:?}", self.config.idle_timeout);
+                    return Poll::Ready(Err(IoError::Protocol(text)));
+                }
+                idle_check.as_mut().reset(tokio::time::Instant::now() + self.config.idle_timeout);
             }
             if let Some(drain) = &mut drain {
                 let idle = flushed && outbox.change(|state| state.outstanding) == 0;

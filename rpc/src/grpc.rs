@@ -1,0 +1,423 @@
+//! The gRPC server of the OM and the SCM, and the limits that apply before a peer has authenticated.
+//!
+//! Every service authenticates its peer with the first message of a request and ends the request if that fails. So the
+//! first message is limited in size and time, and a connection without a request is closed after a while.
+
+use std::convert::Infallible;
+use std::future::Future;
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use http_body::Frame;
+use http_body_util::BodyExt;
+use ozone_common::Error;
+use ozone_common::telemetry::RateLimit;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, Sleep, sleep};
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::Service;
+pub use tonic::service::Routes;
+use tonic::transport::Server;
+use tonic::transport::server::{Connected, TcpConnectInfo};
+
+/// Bytes before each gRPC message: a flag and the big-endian length.
+const PREFIX: usize = 5;
+
+/// The limits of a server.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// Open connections; further ones are closed at once.
+    pub connections_max: usize,
+    /// Concurrent requests on one connection. A session, a heartbeat stream and a Raft stream are one request each.
+    pub streams_max: u32,
+    /// Bytes of a request's first message.
+    pub first_message_max: usize,
+    /// Bytes of all first messages that have not arrived completely.
+    pub first_messages_memory: usize,
+    /// Time within which a request's first message must arrive.
+    pub first_message_timeout: Duration,
+    /// Interval at which connections without a request are closed.
+    pub idle_timeout: Duration,
+}
+
+impl Default for Limits {
+    // LIMIT: the largest first messages are a datanode's first report and a member's list of snapshot files.
+    fn default() -> Self {
+        Self {
+            connections_max: 16_384,
+            streams_max: 32,
+            first_message_max: 2 << 20,
+            first_messages_memory: 256 << 20,
+            first_message_timeout: Duration::from_secs(10),
+            idle_timeout: Duration::from_secs(30),
+        }
+    }
+}
+
+/// Serves `routes` on `listener` until `shutdown`, then until the requests in progress have ended. Streaming services
+/// must watch `shutdown` too.
+///
+/// # Errors
+/// `Internal` if the server fails as a whole.
+pub async fn serve(
+    listener: TcpListener,
+    server: Server,
+    routes: Routes,
+    limits: Limits,
+    shutdown: CancellationToken,
+) -> Result<(), Error> {
+    let slots = Arc::new(Semaphore::new(limits.connections_max));
+    let incoming = futures::stream::unfold((listener, slots), move |(listener, slots)| async move {
+        let connection = accept(&listener, &slots, limits).await;
+        Some((Ok::<_, Infallible>(connection), (listener, slots)))
+    });
+    let memory = Arc::new(Semaphore::new(limits.first_messages_memory));
+    let service = Guarded { routes: routes.prepare(), limits, memory };
+    server
+        .max_concurrent_streams(limits.streams_max)
+        .serve_with_incoming_shutdown(service, Box::pin(incoming), shutdown.cancelled_owned())
+        .await
+        .map_err(|error| Error::internal(format!("gRPC server: {}", crate::channel::innermost(&error))))
+}
+
+/// Returns the next connection that is within the limit.
+async fn accept(listener: &TcpListener, slots: &Arc<Semaphore>, limits: Limits) -> Connection {
+    static WARNINGS: RateLimit = RateLimit::every_ms(10_000);
+    loop {
+        let stream = match listener.accept().await.and_then(|(stream, _)| stream.set_nodelay(true).map(|()| stream)) {
+            Ok(stream) => stream,
+            Err(error) => {
+                if let Some(held_back) = WARNINGS.pass() {
+                    tracing::warn!(%error, held_back, "failed to accept a gRPC connection");
+                }
+                // The process is probably out of file descriptors, so the next attempt would fail at once too.
+                sleep(Duration::from_millis(100)).await;
+                continue;
+            }
+        };
+        if let Ok(_slot) = slots.clone().try_acquire_owned() {
+            let (idle_timeout, timer) = (limits.idle_timeout, Box::pin(sleep(limits.idle_timeout)));
+            return Connection { stream, requests: Arc::default(), idle_timeout, timer, _slot };
+        }
+        refused("connections");
+        if let Some(held_back) = WARNINGS.pass() {
+            tracing::warn!(
+                limit = limits.connections_max,
+                held_back,
+                "closed a new gRPC connection: too many are open"
+            );
+        }
+    }
+}
+
+fn refused(limit: &'static str) {
+    metrics::counter!("ozone_rpc_grpc_refused_total", "limit" => limit).increment(1);
+}
+
+/// The activity of a connection.
+#[derive(Default)]
+struct Requests(parking_lot::Mutex<RequestCounts>);
+
+#[derive(Default)]
+struct RequestCounts {
+    open: usize,
+    /// Whether a request ended since the connection was last checked.
+    has_ended: bool,
+}
+
+/// Counts a request as open until it is dropped.
+struct OpenRequest(Arc<Requests>);
+
+impl Requests {
+    fn open(self: Arc<Self>) -> OpenRequest {
+        self.0.lock().open += 1;
+        OpenRequest(self)
+    }
+
+    fn was_idle_since_last_check(&self) -> bool {
+        let mut counts = self.0.lock();
+        !std::mem::take(&mut counts.has_ended) && counts.open == 0
+    }
+}
+
+impl Drop for OpenRequest {
+    fn drop(&mut self) {
+        let mut counts = self.0.0.lock();
+        (counts.open, counts.has_ended) = (counts.open - 1, true);
+    }
+}
+
+struct Connection {
+    stream: TcpStream,
+    requests: Arc<Requests>,
+    idle_timeout: Duration,
+    timer: Pin<Box<Sleep>>,
+    _slot: OwnedSemaphorePermit,
+}
+
+#[derive(Clone)]
+struct ConnectionInfo(TcpConnectInfo, Arc<Requests>);
+
+impl Connected for Connection {
+    type ConnectInfo = ConnectionInfo;
+
+    fn connect_info(&self) -> ConnectionInfo {
+        ConnectionInfo(self.stream.connect_info(), self.requests.clone())
+    }
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        if let Poll::Ready(read) = Pin::new(&mut this.stream).poll_read(cx, buffer) {
+            return Poll::Ready(read);
+        }
+        loop {
+            ready!(this.timer.as_mut().poll(cx));
+            if this.requests.was_idle_since_last_check() {
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the connection carries no request")));
+            }
+            this.timer.as_mut().reset(Instant::now() + this.idle_timeout);
+        }
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+/// The services behind the limits.
+#[derive(Clone)]
+struct Guarded {
+    routes: Routes,
+    limits: Limits,
+    memory: Arc<Semaphore>,
+}
+
+impl Service<http::Request<Body>> for Guarded {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Service::<http::Request<Body>>::poll_ready(&mut self.routes, cx)
+    }
+
+    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
+        let open = request.extensions_mut().remove().map(|ConnectionInfo(tcp, requests)| {
+            request.extensions_mut().insert(tcp);
+            requests.open()
+        });
+        let first = FirstMessage {
+            prefix: Vec::with_capacity(PREFIX),
+            received: 0,
+            length_max: self.limits.first_message_max,
+            memory: self.memory.clone(),
+            reserved: None,
+            deadline: Box::pin(sleep(self.limits.first_message_timeout)),
+        };
+        let response = self.routes.call(request.map(|body| RequestBody { body, first: Some(first) }));
+        // The request is open until its response body, which owns this closure, is dropped.
+        let keep_open = move |status| {
+            let _open = &open;
+            status
+        };
+        async move { Ok(response.await?.map(|body| Body::new(body.map_err(keep_open)))) }.boxed()
+    }
+}
+
+/// A first message that has not arrived completely.
+struct FirstMessage {
+    prefix: Vec<u8>,
+    received: usize,
+    length_max: usize,
+    memory: Arc<Semaphore>,
+    reserved: Option<OwnedSemaphorePermit>,
+    deadline: Pin<Box<Sleep>>,
+}
+
+impl FirstMessage {
+    /// Accounts for received bytes and returns whether the message is complete.
+    fn receive(&mut self, bytes: &[u8]) -> Result<bool, Status> {
+        self.received += bytes.len();
+        self.prefix.extend(bytes.iter().take(PREFIX - self.prefix.len()));
+        let [_, a, b, c, d] = self.prefix[..] else { return Ok(false) };
+        let length = u32::from_be_bytes([a, b, c, d]);
+        if length as usize > self.length_max {
+            refused("first_message_size");
+            let text = format!("the request's first message has {length} bytes; the limit is {}", self.length_max);
+            return Err(Status::out_of_range(text));
+        }
+        let is_complete = self.received >= PREFIX + length as usize;
+        if !is_complete && self.reserved.is_none() {
+            self.reserved = Some(self.memory.clone().try_acquire_many_owned(length).map_err(|_| {
+                refused("first_message_memory");
+                Status::unavailable("too many requests are being opened; try again later")
+            })?);
+        }
+        Ok(is_complete)
+    }
+}
+
+struct RequestBody {
+    body: Body,
+    first: Option<FirstMessage>,
+}
+
+impl http_body::Body for RequestBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let this = self.get_mut();
+        let polled = Pin::new(&mut this.body).poll_frame(cx);
+        let Some(first) = &mut this.first else { return polled };
+        match &polled {
+            Poll::Ready(Some(Ok(frame))) => {
+                if first.receive(frame.data_ref().map_or(&[], |bytes| bytes))? {
+                    this.first = None;
+                }
+            }
+            Poll::Ready(_) => {}
+            Poll::Pending => {
+                ready!(first.deadline.as_mut().poll(cx));
+                refused("first_message_timeout");
+                let status = Status::deadline_exceeded("the request's first message did not arrive in time");
+                return Poll::Ready(Some(Err(status)));
+            }
+        }
+        polled
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::StreamExt;
+    use ozone_proto::rpc::v1::sessions_client::SessionsClient;
+    use ozone_proto::rpc::v1::sessions_server::{Sessions, SessionsServer};
+    use ozone_proto::rpc::v1::{Call, CallBatch, ReplyBatch};
+    use tokio::io::AsyncReadExt;
+    use tonic::{Code, Request, Response, Streaming};
+
+    use super::*;
+    use crate::channel;
+
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    /// Acknowledges every message.
+    struct Echo;
+
+    #[tonic::async_trait]
+    impl Sessions for Echo {
+        type OpenStream = futures::stream::BoxStream<'static, Result<ReplyBatch, Status>>;
+
+        async fn open(&self, request: Request<Streaming<CallBatch>>) -> Result<Response<Self::OpenStream>, Status> {
+            assert!(request.remote_addr().is_some());
+            Ok(Response::new(request.into_inner().map(|batch| batch.map(|_| ReplyBatch::default())).boxed()))
+        }
+    }
+
+    async fn start(limits: Limits) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let routes = Routes::new(SessionsServer::new(Echo));
+        tokio::spawn(serve(listener, channel::server(), routes, limits, CancellationToken::new()));
+        address
+    }
+
+    /// Sends messages of these sizes, each after `pause`, keeps the request open, and waits for `replies` replies.
+    async fn exchange(address: &str, sizes: &[usize], pause: Duration, replies: usize) -> Result<(), Code> {
+        let batches = futures::stream::iter(sizes.to_vec()).then(move |size| async move {
+            sleep(pause).await;
+            CallBatch { calls: vec![Call { request: vec![0; size].into(), ..Call::default() }], ..CallBatch::default() }
+        });
+        let mut client = SessionsClient::new(channel::connect(address, PATIENCE).await.unwrap());
+        let opened = client.open(batches.chain(futures::stream::pending())).await;
+        let mut inbound = opened.map_err(|status| status.code())?.into_inner();
+        for _ in 0..replies {
+            inbound.message().await.map_err(|status| status.code())?.unwrap();
+        }
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn only_the_first_message_is_limited_in_size() {
+        let address = start(Limits { first_message_max: 1000, ..Limits::default() }).await;
+        assert_eq!(exchange(&address, &[900, 100_000], Duration::ZERO, 2).await, Ok(()));
+        assert_eq!(exchange(&address, &[1001], Duration::ZERO, 1).await, Err(Code::OutOfRange));
+    }
+
+    #[tokio::test]
+    async fn a_request_without_a_first_message_ends() {
+        let address = start(Limits { first_message_timeout: Duration::from_millis(50), ..Limits::default() }).await;
+        assert_eq!(exchange(&address, &[], Duration::ZERO, 1).await, Err(Code::DeadlineExceeded));
+    }
+
+    #[tokio::test]
+    async fn a_connection_is_closed_only_while_it_has_no_request() {
+        let idle_timeout = Duration::from_secs(1);
+        let address = start(Limits { idle_timeout, ..Limits::default() }).await;
+        let mut silent = TcpStream::connect(&address).await.unwrap();
+        assert_eq!(exchange(&address, &[1], 3 * idle_timeout, 1).await, Ok(()));
+        tokio::time::timeout(PATIENCE, silent.read_to_end(&mut Vec::new())).await.unwrap().unwrap();
+    }
+
+    #[tokio::test]
+    async fn connections_beyond_the_limit_are_closed_at_once() {
+        let address = start(Limits { connections_max: 1, idle_timeout: 2 * PATIENCE, ..Limits::default() }).await;
+        let _first = TcpStream::connect(&address).await.unwrap();
+        let mut second = TcpStream::connect(&address).await.unwrap();
+        assert_eq!(tokio::time::timeout(PATIENCE, second.read(&mut [0])).await.unwrap().unwrap(), 0);
+    }
+
+    #[tokio::test]
+    async fn incomplete_first_messages_share_one_budget() {
+        let memory = Arc::new(Semaphore::new(150));
+        let first = || FirstMessage {
+            prefix: Vec::new(),
+            received: 0,
+            length_max: 100,
+            memory: memory.clone(),
+            reserved: None,
+            deadline: Box::pin(sleep(PATIENCE)),
+        };
+        let mut split = first();
+        assert!(!split.receive(&[0, 0, 0]).unwrap());
+        assert!(!split.receive(&[0, 100, 7]).unwrap());
+        assert_eq!(first().receive(&[0, 0, 0, 0, 100]).unwrap_err().code(), Code::Unavailable);
+        assert!(first().receive(&[0, 0, 0, 0, 1, 7]).unwrap(), "a complete message needs no budget");
+        assert!(split.receive(&[7; 99]).unwrap());
+    }
+}
