@@ -38,6 +38,8 @@ pub struct Config {
     pub reserved: ByteSize,
     /// Connections of clients.
     pub connections: usize,
+    /// A connection without a request for one to two times this long is closed, which ends its open blocks.
+    pub idle_timeout: TimeSpan,
     /// Blocks that one connection may have open.
     pub open_blocks_per_connection: usize,
     /// Bytes of one connection that may be on their way into the store.
@@ -77,8 +79,9 @@ impl Default for Config {
             volumes: Vec::new(),
             scm_addresses: vec!["127.0.0.1:9860".into()],
             reserved: ByteSize::mib(64),
-            connections: 4096,
-            open_blocks_per_connection: 64,
+            connections: 16_384,
+            idle_timeout: TimeSpan::hours(1),
+            open_blocks_per_connection: 16_384,
             handling_per_connection: ByteSize::mib(32),
             queued_per_connection: ByteSize::mib(8),
             open_blocks_memory: ByteSize::mib(128),
@@ -117,7 +120,8 @@ impl Config {
         check(self.disk_timeout.as_millis() >= 1000, "disk_timeout: at least 1s is needed")?;
         check(BALANCER_THRESHOLDS.contains(&self.balancer_threshold), "balancer_threshold: 0.01 to 1")?;
         check(self.connections > 0, "connections: at least 1 is needed")?;
-        check((1..=4096).contains(&self.open_blocks_per_connection), "open_blocks_per_connection: 1 to 4096")?;
+        check((1..=65_536).contains(&self.open_blocks_per_connection), "open_blocks_per_connection: 1 to 65536")?;
+        check(self.idle_timeout.as_millis() >= 1000, "idle_timeout: at least 1s is needed")?;
         check(self.handling_per_connection.get() >= WINDOW_MIN, "handling_per_connection: at least 8MiB are needed")?;
         check(self.queued_per_connection.get() >= 64 << 10, "queued_per_connection: at least 64KiB are needed")?;
         check(self.open_blocks_memory.get() >= WINDOW_MIN, "open_blocks_memory: at least 8MiB are needed")

@@ -95,6 +95,7 @@ pub async fn start(config: Config, secret: ClusterSecret, env: Env, shutdown: Ca
     transport.connections_max = config.connections;
     transport.handling_bytes_max = config.handling_per_connection.as_usize();
     transport.queued_bytes_max = config.queued_per_connection.as_usize();
+    transport.idle_timeout = config.idle_timeout.duration();
     transport.local = config.local;
     tasks.spawn(serve(data, transport, Arc::new(service), shutdown.clone()));
 

@@ -5,6 +5,7 @@
 //! receive buffer it came in.
 
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use metrics::Gauge;
@@ -26,7 +27,7 @@ use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
 use super::access::Access;
-use super::window::{Window, Windows};
+use super::window::{InFlight, Window, Windows};
 use crate::config::Config;
 use crate::copy::{Decoder, Foreground, Kind, Pace};
 use crate::metrics::{Op, ServiceMetrics};
@@ -111,6 +112,13 @@ impl DataHandler for DataService {
         Connection { peer, session: Session::new(self.open_max), reads }
     }
 
+    fn poll_ready(&self, connection: &Connection, cx: &mut Context<'_>) -> Poll<()> {
+        match connection.session.is_empty() {
+            true => Poll::Ready(()),
+            false => self.windows.poll_free(connection.peer.connection, cx),
+        }
+    }
+
     fn handle(&self, connection: &mut Connection, request: Request, payload: Bytes, reply: Responder) {
         let (op, block) = describe(request.op.as_ref());
         let answer = Answer {
@@ -193,7 +201,7 @@ impl DataService {
         self.access.check_members(&open.members)?;
         connection.session.may_open(block)?;
         let durability = durability(open.durability)?;
-        let window = self.windows.take()?;
+        let window = self.windows.open();
         let new = NewReplica { members: &open.members, media: open.media().into() };
         let open = store::OpenBlock { block, epoch: open.epoch, new, durability };
         let writer = self.store.open_block(open)?;
@@ -256,10 +264,10 @@ fn list_blocks(store: &Store, container: ContainerId, list: &ListBlocks) -> Resu
 fn write_chunk(connection: &mut Connection, chunk: WriteChunk, payload: Bytes, answer: Answer) {
     let length = payload.len();
     match take_chunk(connection, &chunk, length) {
-        Ok(open) => {
-            let window = open.window.clone();
+        Ok((open, in_flight)) => {
             open.writer.append(chunk.offset, chunk.crcs, payload, move |outcome| {
-                window.answered(length);
+                // ORDER: the writer may send its next chunk as soon as it has the acknowledgement.
+                drop(in_flight);
                 answer.end(outcome.map(|()| done()));
             });
         }
@@ -271,10 +279,10 @@ fn take_chunk<'a>(
     connection: &'a mut Connection,
     chunk: &WriteChunk,
     length: usize,
-) -> Result<&'a mut OpenBlockWriter> {
+) -> Result<(&'a mut OpenBlockWriter, InFlight)> {
     let open = connection.session.chunk(block_id(chunk.block)?, chunk.offset, length)?;
-    open.window.arrived(length)?;
-    Ok(open)
+    let in_flight = open.window.arrived(length)?;
+    Ok((open, in_flight))
 }
 
 fn finish_block(connection: &mut Connection, finish: &FinishBlock, answer: Answer) {

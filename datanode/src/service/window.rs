@@ -1,120 +1,154 @@
-//! Credit for blocks written in chunks: how many bytes of each may be on their way into the store.
+//! Flow control for blocks that are written in chunks.
 //!
-//! Windows are shared out of one sum, so that writers together never hold more memory than it, however many connections
-//! they have. Nothing is refused in the middle of a block: whoever opened it has its window.
+//! A window is the number of bytes that one writer may have unacknowledged. It reserves nothing, so an open block whose
+//! writer is slow or silent costs no memory. Only chunks on their way into the store count against the datanode's
+//! budget. While the budget is used up, connections with open blocks are not read; no chunk is refused for that reason.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll, Waker};
 
 use ozone_common::{Error, ErrorCode, Result};
 use parking_lot::Mutex;
 
-/// A window that a writer gets while there is plenty: keeps a disk busy while answers travel.
+/// The largest window: it keeps a disk busy while acknowledgements travel.
 const WINDOW_MAX: usize = 4 << 20;
-/// A window that is still worth having: one chunk.
+/// The smallest window: one chunk.
 const WINDOW_MIN: usize = 1 << 20;
-/// Part of what is free that one writer gets at most.
+/// A new window is this fraction of the unused budget.
 const SHARE: usize = 64;
 
-/// The sum.
+/// The budget of all writers.
 pub(crate) struct Windows {
-    free: Mutex<usize>,
     total: usize,
+    in_flight: AtomicUsize,
+    /// Tasks of the connections that wait for budget, by connection number.
+    waiting: Mutex<BTreeMap<u64, Waker>>,
+    waits: metrics::Counter,
 }
 
-/// A writer's window; given back when dropped, which its chunks on their way delay.
+/// The window of one writer.
 pub(crate) struct Window {
     windows: Arc<Windows>,
     bytes: usize,
-    on_the_way: AtomicUsize,
+    in_flight: AtomicUsize,
+}
+
+/// A chunk on its way into the store. It counts until this is dropped.
+pub(crate) struct InFlight {
+    window: Arc<Window>,
+    length: usize,
 }
 
 impl Windows {
-    /// `total` bytes to share.
+    /// Creates a budget of `total` bytes.
     pub fn new(total: usize) -> Arc<Self> {
-        Arc::new(Self { free: Mutex::new(total), total })
+        let waits = metrics::counter!("ozone_datanode_write_memory_waits_total");
+        Arc::new(Self { total, in_flight: AtomicUsize::new(0), waiting: Mutex::default(), waits })
     }
 
-    /// Takes a window.
-    ///
-    /// # Errors
-    /// `Overloaded` where too little is free.
-    pub fn take(self: &Arc<Self>) -> Result<Arc<Window>> {
-        let mut free = self.free.lock();
-        if *free < WINDOW_MIN {
-            let text = format!("{} bytes of blocks are being written, as many as may be", self.total);
-            return Err(Error::new(ErrorCode::Overloaded, text));
+    fn free(&self) -> usize {
+        self.total.saturating_sub(self.in_flight.load(Ordering::SeqCst))
+    }
+
+    /// Returns the window of a new writer.
+    pub fn open(self: &Arc<Self>) -> Arc<Window> {
+        let bytes = (self.free() / SHARE).clamp(WINDOW_MIN, WINDOW_MAX);
+        Arc::new(Window { windows: self.clone(), bytes, in_flight: AtomicUsize::new(0) })
+    }
+
+    /// Returns `Ready` if `connection` may deliver another chunk.
+    pub fn poll_free(&self, connection: u64, cx: &Context<'_>) -> Poll<()> {
+        if self.free() > 0 {
+            return Poll::Ready(());
         }
-        let bytes = (*free / SHARE).clamp(WINDOW_MIN, WINDOW_MAX);
-        *free -= bytes;
-        drop(free);
-        Ok(Arc::new(Window { windows: self.clone(), bytes, on_the_way: AtomicUsize::new(0) }))
+        if self.waiting.lock().insert(connection, cx.waker().clone()).is_none() {
+            self.waits.increment(1);
+        }
+        // ORDER: a chunk may have been stored before the waker was in place.
+        if self.free() > 0 { Poll::Ready(()) } else { Poll::Pending }
     }
 }
 
 impl Window {
-    /// Its size.
+    /// Returns the window's size.
     pub fn bytes(&self) -> u32 {
         u32::try_from(self.bytes).unwrap_or(u32::MAX)
     }
 
-    /// A chunk arrived; [`Window::answered`] follows. A single chunk may be larger than the window.
+    /// Counts a chunk that has arrived. A single chunk may be larger than the window.
     ///
     /// # Errors
-    /// `Overloaded` where the writer goes beyond its window.
-    pub fn arrived(&self, length: usize) -> Result<()> {
-        let before = self.on_the_way.fetch_add(length, Ordering::Relaxed);
+    /// `Overloaded` if the writer exceeds its window.
+    pub fn arrived(self: &Arc<Self>, length: usize) -> Result<InFlight> {
+        let before = self.in_flight.fetch_add(length, Ordering::Relaxed);
+        self.windows.in_flight.fetch_add(length, Ordering::SeqCst);
+        let chunk = InFlight { window: self.clone(), length };
         if before > 0 && before + length > self.bytes {
-            self.answered(length);
             let text =
                 format!("{before} bytes are on their way; with {length} more the window of {} is exceeded", self.bytes);
             return Err(Error::new(ErrorCode::Overloaded, text));
         }
-        Ok(())
-    }
-
-    /// A chunk was answered.
-    pub fn answered(&self, length: usize) {
-        self.on_the_way.fetch_sub(length, Ordering::Relaxed);
+        Ok(chunk)
     }
 }
 
-impl Drop for Window {
+impl Drop for InFlight {
     fn drop(&mut self) {
-        *self.windows.free.lock() += self.bytes;
+        let windows = &self.window.windows;
+        self.window.in_flight.fetch_sub(self.length, Ordering::Relaxed);
+        let before = windows.in_flight.fetch_sub(self.length, Ordering::SeqCst);
+        if before >= windows.total && before - self.length < windows.total {
+            let waiting = std::mem::take(&mut *windows.waiting.lock());
+            waiting.into_values().for_each(Waker::wake);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::AtomicBool;
+    use std::task::Wake;
+
     use super::*;
 
-    #[test]
-    fn windows_shrink_as_the_sum_is_used_and_come_back() {
-        let windows = Windows::new(256 << 20);
-        let mut taken = Vec::new();
-        while let Ok(window) = windows.take() {
-            taken.push(window);
+    struct Woken(AtomicBool);
+
+    impl Wake for Woken {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Ordering::SeqCst);
         }
-        let sizes: Vec<u32> = taken.iter().map(|window| window.bytes()).collect();
-        assert!(sizes[0] == 4 << 20 && sizes.is_sorted_by(|a, b| a >= b) && *sizes.last().unwrap() == 1 << 20);
-        assert!(sizes.iter().map(|size| *size as usize).sum::<usize>() <= 256 << 20);
-        assert_eq!(windows.take().err().unwrap().code, ErrorCode::Overloaded);
-        taken.pop();
-        windows.take().unwrap();
-        drop(taken);
-        assert_eq!(*windows.free.lock(), 256 << 20);
+    }
+
+    #[test]
+    fn only_chunks_in_flight_use_the_budget() {
+        let windows = Windows::new(256 << 20);
+        let open: Vec<Arc<Window>> = (0..10_000).map(|_| windows.open()).collect();
+        assert!(open.iter().all(|window| window.bytes() == 4 << 20));
+        let woken = Arc::new(Woken(AtomicBool::new(false)));
+        let waker = Waker::from(woken.clone());
+        let cx = Context::from_waker(&waker);
+        let mut chunks = Vec::new();
+        while windows.poll_free(1, &cx).is_ready() {
+            chunks.push(open[chunks.len()].arrived(4 << 20).unwrap());
+        }
+        assert_eq!((chunks.len(), windows.open().bytes()), (64, 1 << 20));
+        assert!(!woken.0.load(Ordering::SeqCst));
+        chunks.pop();
+        assert!(woken.0.load(Ordering::SeqCst));
+        drop(chunks);
+        assert_eq!(windows.free(), 256 << 20);
     }
 
     #[test]
     fn a_writer_keeps_to_its_window_but_may_always_send_one_chunk() {
-        let window = Windows::new(8 << 20).take().unwrap();
+        let window = Windows::new(8 << 20).open();
         assert_eq!(window.bytes(), 1 << 20);
-        window.arrived(3 << 20).unwrap();
-        assert_eq!(window.arrived(1).unwrap_err().code, ErrorCode::Overloaded);
-        window.answered(3 << 20);
-        window.arrived(1 << 19).unwrap();
-        window.arrived(1 << 19).unwrap();
+        let large = window.arrived(3 << 20).unwrap();
+        assert_eq!(window.arrived(1).err().unwrap().code, ErrorCode::Overloaded);
+        drop(large);
+        let _halves = [window.arrived(1 << 19).unwrap(), window.arrived(1 << 19).unwrap()];
         assert!(window.arrived(1).is_err());
     }
 }

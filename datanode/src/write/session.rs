@@ -36,6 +36,11 @@ impl<W> Session<W> {
         Self { open: BTreeMap::new(), open_max }
     }
 
+    /// Returns whether no block is open.
+    pub fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
     /// Whether `block` may be opened: asked before the store is.
     ///
     /// # Errors
