@@ -48,6 +48,8 @@ pub struct Config {
     pub pool_life: TimeSpan,
     /// How long a token for reading lives; blocks are freed no earlier than that after their delete.
     pub read_token_life: TimeSpan,
+    /// How long a running download may keep the blocks of an overwritten or deleted key, beyond `read_token_life`.
+    pub read_lease_max: TimeSpan,
     /// How long a container's locations are taken as known.
     pub location_life: TimeSpan,
     /// Largest value that travels inside a commit, where a bucket may have such.
@@ -95,6 +97,7 @@ impl Default for Config {
             pool_large_blocks: 16,
             pool_life: TimeSpan::mins(5),
             read_token_life: TimeSpan::secs(60),
+            read_lease_max: TimeSpan::hours(24),
             location_life: TimeSpan::secs(60),
             inline_max: ByteSize::kib(4),
             store_memory: ByteSize::mib(128),

@@ -100,6 +100,9 @@ pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {
         .await
         .map_err(|error| Error::internal(format!("planning was interrupted: {error}")))?
         .map_err(|error| crate::error::store(&error))?;
+    if let Some(step) = om.hold_back_for_readers(&plan).await? {
+        return Ok(step);
+    }
     let later = plan.due_ms.map(|due_ms| Step::After(due_ms - now_ms));
     if plan.through == 0 {
         return Ok(later.unwrap_or(Step::Idle));

@@ -4,5 +4,6 @@ mod block_sizes;
 pub mod grant_pool;
 pub mod location_cache;
 mod locator;
+pub mod read_leases;
 pub mod scm_client;
 pub mod tokens;

@@ -1,9 +1,14 @@
 //! Block tokens: made here, checked by datanodes, stored nowhere.
 
+use ozone_common::Error;
+use ozone_common::ErrorCode;
 use ozone_common::id::{BlockId, ContainerId};
 use ozone_common::limits::CLOCK_SKEW_MS;
 use ozone_common::token::{Claims, Operations, TokenKey};
 use ozone_proto::common::v1::Token;
+
+/// `max_length` of a read token that a lease issued. Reads ignore the field; it keeps a lease from extending itself.
+const FROM_LEASE: u64 = 1;
 
 /// Makes tokens.
 pub struct TokenMaker {
@@ -36,6 +41,34 @@ impl TokenMaker {
 
     /// For reading one block.
     pub fn read(&self, block: BlockId, epoch: u32, now_ms: u64) -> Token {
+        self.read_token(block, epoch, now_ms, 0)
+    }
+
+    /// Makes a token for reading one block under a read lease. It cannot be used to renew the lease.
+    pub fn leased_read(&self, block: BlockId, epoch: u32, now_ms: u64) -> Token {
+        self.read_token(block, epoch, now_ms, FROM_LEASE)
+    }
+
+    /// Checks that `token` allowed reading the block and expired less than `lease_max_ms` ago.
+    ///
+    /// # Errors
+    /// `InvalidToken` if it did not, or if a lease issued it.
+    pub fn check_renewable(
+        &self,
+        token: &Token,
+        (block, epoch): (BlockId, u32),
+        now_ms: u64,
+        lease_max_ms: u64,
+    ) -> Result<(), Error> {
+        let claims = token.claims()?;
+        if claims.operations == Operations::READ && claims.max_length == FROM_LEASE {
+            let text = format!("cannot renew the read lease of block {block} with a token that a lease issued");
+            return Err(Error::new(ErrorCode::InvalidToken, text));
+        }
+        self.key.check(&claims, &token.mac, Operations::READ, block, epoch, now_ms.saturating_sub(lease_max_ms))
+    }
+
+    fn read_token(&self, block: BlockId, epoch: u32, now_ms: u64, max_length: u64) -> Token {
         self.make(&Claims {
             operations: Operations::READ,
             container: block.container(),
@@ -43,7 +76,7 @@ impl TokenMaker {
             count: 1,
             epoch,
             expires_ms: now_ms.saturating_add(self.read_life_ms),
-            max_length: 0,
+            max_length,
         })
     }
 

@@ -237,6 +237,15 @@ pub enum Command {
         /// The last.
         through: u64,
     },
+    /// Moves blocks that are still being read from these rows of `deleted` to the end of the queue.
+    DeferDeletes {
+        /// The first sequence.
+        from: u64,
+        /// The last sequence.
+        through: u64,
+        /// Block ids in ascending order.
+        blocks: Vec<u64>,
+    },
     /// Moves the blocks of parts of the first upload in `deleted_parts` to `deleted`.
     ReclaimParts {
         /// So many parts at most.
@@ -402,6 +411,7 @@ impl Command {
             | Self::Purged { .. }
             | Self::Checkpoint { .. }
             | Self::AcceptRollback { .. }
+            | Self::DeferDeletes { .. }
             | Self::Expire { .. }
             | Self::EventsTold { .. }
             | Self::RepairTimes(_)

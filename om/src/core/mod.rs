@@ -246,6 +246,7 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, Stop> {
         Command::PutPolicy { name, document } => identity::put_policy(tx, &name, document),
         Command::ChangeIdentity { kind, name, change } => identity::change(tx, kind, &name, &change),
         Command::ChangeTenantUser { tenant, user, change, fresh } => tenant::change(tx, &tenant, &user, change, fresh),
+        Command::DeferDeletes { from, through, blocks } => purge::defer(tx, from, through, &blocks),
         Command::Purged { from, through } => purge::purged(tx, from, through),
         Command::ReclaimParts { limit } => purge::reclaim_parts(tx, limit),
         Command::Expire { bucket, pass } => lifecycle::expire(tx, bucket, &pass),

@@ -10,7 +10,7 @@ use ozone_proto::om::v1::om_response::Op;
 
 use super::tx::{Tx, empty};
 use super::{Hint, Stop};
-use crate::tables::deleted::{self, DeletedPartsRow};
+use crate::tables::deleted::{self, BlockSpan, DeletedPartsRow, DeletedRow};
 use crate::tables::part::{self, PartRow};
 use crate::tables::upload::UploadId;
 use crate::tables::{corrupt, decode, encode};
@@ -21,6 +21,41 @@ pub(super) fn purged(tx: &mut Tx<'_>, from: u64, through: u64) -> Result<Op, Sto
     let end = end.ok_or_else(|| Error::invalid(format!("rows {from} to {through} are none")))?;
     tx.batch.delete_range(deleted::TABLE, deleted::key(from).to_vec(), deleted::key(end).to_vec());
     Ok(empty())
+}
+
+/// Takes `blocks`, which are sorted, out of the rows `from..=through` of `deleted` and queues them again.
+pub(super) fn defer(tx: &mut Tx<'_>, from: u64, through: u64, blocks: &[u64]) -> Result<Op, Stop> {
+    let (from, through) = (deleted::key(from), deleted::key(through));
+    let (view, forward) = (tx.view, ozone_kvstore::Direction::Forward);
+    for entry in view.scan(deleted::TABLE, Bound::Included(&from[..]), Bound::Included(&through[..]), forward)? {
+        let (key, value) = entry?;
+        let row: DeletedRow = decode(deleted::TABLE, value)?;
+        let (mut kept, mut deferred) = (Vec::new(), Vec::new());
+        for span in row.ranges {
+            let (mut next, end) = (span.first, span.first + span.count());
+            let within = blocks.iter().skip(blocks.partition_point(|block| *block < span.first));
+            for &block in within.take_while(|block| **block < end) {
+                kept.extend(span_of(next, block));
+                deferred.push(BlockSpan { first: block, more: 0 });
+                next = block + 1;
+            }
+            kept.extend(span_of(next, end));
+        }
+        if deferred.is_empty() {
+            continue;
+        }
+        tx.free(deferred);
+        match kept.is_empty() {
+            true => tx.batch.delete(deleted::TABLE, key),
+            false => tx.batch.put(deleted::TABLE, key, encode(&DeletedRow { ranges: kept, ..row })),
+        }
+    }
+    Ok(empty())
+}
+
+/// Returns the span of the blocks `first..end`, unless it is empty.
+fn span_of(first: u64, end: u64) -> Option<BlockSpan> {
+    (first < end).then(|| BlockSpan { first, more: (end - first - 1) as u32 })
 }
 
 /// Moves the blocks of at most `limit` parts of the first upload in the queue to `deleted`, and takes the upload off
@@ -42,7 +77,7 @@ pub(super) fn reclaim_parts(tx: &mut Tx<'_>, limit: usize) -> Result<Op, Stop> {
             break;
         }
         let part: PartRow = decode(part::TABLE, value)?;
-        let spans = part.slices.iter().map(|slice| deleted::BlockSpan { first: slice.block, more: 0 });
+        let spans = part.slices.iter().map(|slice| BlockSpan { first: slice.block, more: 0 });
         tx.free_not_before(spans, row.not_before_ms);
         tx.batch.delete(part::TABLE, key.clone());
         row.done = key;

@@ -140,6 +140,7 @@ pub fn needs(op: &Op) -> Result<Vec<Need>, Error> {
         | Op::ListOpenFiles(_)
         // Nobody's data.
         | Op::RenewLease(_)
+        | Op::RenewRead(_)
         | Op::ListVolumes(_)
         | Op::AcquireGrant(_)
         | Op::RenewGrant(_)

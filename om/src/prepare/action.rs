@@ -107,6 +107,8 @@ actions! {
     RecoverLease = "RECOVER_LEASE", true;
     /// Keep files open.
     RenewLease = "RENEW_LEASE", false;
+    /// Keep blocks that are being read.
+    RenewRead = "RENEW_READ", false;
     /// List open files.
     ListOpenFiles = "LIST_OPEN_FILES", false;
     /// List a directory.
@@ -281,6 +283,7 @@ pub fn of(op: &Op) -> (Action, Resource) {
         Op::SyncFile(r) => (Action::SyncFile, bucket(&r.bucket)),
         Op::ResumeFile(r) => (Action::ResumeFile, bucket(&r.bucket)),
         Op::RecoverLease(r) => (Action::RecoverLease, key(&r.bucket, &r.path)),
+        Op::RenewRead(_) => (Action::RenewRead, Resource::Cluster),
         Op::RenewLease(_) => (Action::RenewLease, Resource::Cluster),
         Op::ListOpenFiles(r) => (Action::ListOpenFiles, bucket(&r.bucket)),
         Op::ListStatus(r) => (Action::ListStatus, key(&r.bucket, &r.path)),

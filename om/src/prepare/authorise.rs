@@ -73,6 +73,8 @@ pub fn authorise(identity: &Identity, action: Action, resource: &Resource) -> Re
         | Action::DescribeGroup
         | Action::GetShardMap
         | Action::Status => Ok(()),
+        // The block tokens in the request are its authorization.
+        Action::RenewRead => Ok(()),
         // What nobody known may do is for the rules of S3 to say.
         _ if identity.user.is_empty() && !identity.judged => Err(Error::new(
             ErrorCode::Unauthenticated,

@@ -252,6 +252,7 @@ fn samples() -> Vec<Op> {
         }),
         Op::ResumeFile(om::ResumeFile { bucket: address(), lease: 5, holder: "writer".into(), epoch: 2 }),
         Op::RecoverLease(om::RecoverLease { bucket: address(), path: "a/log".into() }),
+        Op::RenewRead(om::RenewRead { blocks: vec![Default::default()], locate: true }),
         Op::RenewLease(om::RenewLease { holder: "spark-7".into() }),
         Op::ListOpenFiles(om::ListOpenFiles { bucket: address(), limit: 10, ..Default::default() }),
         Op::GetStatus(om::GetStatus { bucket: address(), path: "a".into() }),

@@ -84,9 +84,10 @@ impl<L: Log> Om<L> {
             answer.blocks = blocks
                 .into_iter()
                 .zip(locations)
-                .map(|((id, block, offset), location)| {
-                    let (id, located) = location.locate(id);
+                .map(|((stored, block, offset), location)| {
+                    let (id, located) = location.locate(stored);
                     LocatedBlock {
+                        lease_token: (id != stored).then(|| self.tokens.read(stored, block.epoch, now_ms)),
                         token: Some(self.tokens.read(id, block.epoch, now_ms)),
                         block: Some(Block { id: id.get(), ..block }),
                         offset,

@@ -12,6 +12,7 @@ mod grant;
 mod identity;
 mod key;
 mod multipart;
+mod read_lease;
 #[cfg(test)]
 mod rollback_test;
 mod secret;
@@ -46,6 +47,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::blocks::grant_pool::{GrantPool, PoolSettings};
 use crate::blocks::location_cache::LocationCache;
+use crate::blocks::read_leases::ReadLeases;
 use crate::blocks::scm_client::Scm;
 use crate::blocks::tokens::TokenMaker;
 use crate::config::Config;
@@ -69,6 +71,7 @@ pub(crate) struct Om<L> {
     pub pool: Arc<GrantPool>,
     pub locations: Arc<LocationCache>,
     pub tokens: TokenMaker,
+    read_leases: ReadLeases,
     directories: Arc<Directories>,
     pub metrics: Metrics,
     pub tasks: TaskTracker,
@@ -137,6 +140,8 @@ impl<L: Log> Om<L> {
             metrics.pool_blocks.clone(),
         ));
         let tokens = TokenMaker::new(key, config.read_token_life.as_millis());
+        let leading = Some(log.state()).filter(|state| state.leader).map(|state| state.term);
+        let read_leases = ReadLeases::new(config.read_token_life.duration(), leading, env.clock.boot());
         Self {
             log,
             cluster,
@@ -146,6 +151,7 @@ impl<L: Log> Om<L> {
             pool,
             locations,
             tokens,
+            read_leases,
             directories: Arc::default(),
             metrics,
             tasks: TaskTracker::new(),
@@ -250,6 +256,7 @@ impl<L: Log> Om<L> {
         match op {
             Op::CommitKey(request) => self.commit_key(context, request).await,
             Op::LookupKey(request) => self.lookup_key(request).await,
+            Op::RenewRead(request) => self.renew_read(request).await,
             Op::StatKeys(request) => self.stat_keys(request).await,
             Op::ListKeys(request) => self.list_keys(request).await,
             Op::ListVersions(request) => self.list_versions(request).await,

@@ -220,6 +220,51 @@ async fn a_key_is_put_found_and_deleted_with_tokens_that_datanodes_accept() {
 }
 
 #[tokio::test]
+async fn a_read_lease_keeps_only_its_blocks_and_only_up_to_its_limit() {
+    let it = setup(1000, |config| config.read_lease_max = TimeSpan::mins(5));
+    it.bucket().await;
+    let grant = it.grant(10).await;
+    it.put("key", &grant, 0).await.unwrap();
+    let read = it.get("key", false).await.unwrap().blocks;
+    it.put("key", &grant, 1).await.unwrap();
+    it.put("key", &grant, 2).await.unwrap();
+    let renew = async |blocks: &[_], locate| match it
+        .call(Op::RenewRead(om::RenewRead { blocks: blocks.to_vec(), locate }))
+        .await?
+    {
+        Reply::ReadRenewed(renewed) => Ok::<_, Error>(renewed.blocks),
+        other => panic!("{other:?}"),
+    };
+    let freed = async || {
+        while key_purge::step(&it.om).await.unwrap() == Step::Again {}
+        it.check();
+        let deletes = it.scm.deletes.lock();
+        let ranges = deletes.iter().flat_map(|batch| &batch.containers).flat_map(|container| &container.ranges);
+        let locals = ranges.flat_map(|range| range.first..range.first + range.count);
+        locals.map(|local| local - grant.ranges[0].first_local).collect::<Vec<_>>()
+    };
+    for _ in 0..5 {
+        it.clock.advance(30_000);
+        renew(&read, false).await.unwrap();
+        it.clock.advance(30_000);
+        assert_eq!(freed().await, [1], "the block that nobody reads is freed on time");
+    }
+    let fresh = renew(&read, true).await.unwrap();
+    let (token, id) = (fresh[0].token.as_ref().unwrap(), BlockId::new(read[0].block.unwrap().id).unwrap());
+    it.secret.token_key().check(&token.claims().unwrap(), &token.mac, Operations::READ, id, 1, 1_359_999).unwrap();
+    assert_eq!((&fresh[0].replicas, fresh[0].block), (&read[0].replicas, read[0].block));
+    assert_eq!(renew(&fresh, true).await.unwrap_err().code, ErrorCode::InvalidToken, "a lease cannot extend itself");
+    let mut other = read.clone();
+    other[0].block.as_mut().unwrap().id += 2;
+    assert_eq!(renew(&other, true).await.unwrap_err().code, ErrorCode::InvalidToken, "the token is for another block");
+
+    it.clock.advance(60_000);
+    assert_eq!(renew(&read, true).await.unwrap_err().code, ErrorCode::InvalidToken, "the limit is reached");
+    renew(&read, false).await.unwrap();
+    assert_eq!(freed().await, [1, 0]);
+}
+
+#[tokio::test]
 async fn deletes_that_fall_due_one_by_one_are_not_chased() {
     let it = setup(1000, |_| {});
     it.bucket().await;
