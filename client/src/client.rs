@@ -14,7 +14,9 @@ use crate::exclude::Excluded;
 use crate::lease::LeasePool;
 use crate::read::cache::Cache;
 use crate::read::latency::Latencies;
+use crate::read::lease::ReadLeases;
 use crate::scm::Scm;
+use crate::write::WriteBudgets;
 
 /// A connection to a cluster. Clones share it.
 #[derive(Clone)]
@@ -29,6 +31,8 @@ pub(crate) struct Inner {
     pub tuning: Tuning,
     pub env: Env,
     pub leases: LeasePool,
+    pub read_leases: Arc<ReadLeases>,
+    pub write_budgets: WriteBudgets,
     pub excluded: Excluded,
     pub latencies: Latencies,
     pub cache: Option<Cache>,
@@ -68,6 +72,8 @@ impl Client {
             scm,
             excluded: Excluded::new(tuning.exclude_for.duration()),
             leases: LeasePool::new(tuning.lease_blocks_max),
+            read_leases: Arc::default(),
+            write_budgets: WriteBudgets::default(),
             latencies: Latencies::new(tuning.hedge_min.duration(), tuning.hedge_max.duration()),
             cache: (cache_max.get() > 0).then(|| Cache::new(cache_max)),
             tuning,

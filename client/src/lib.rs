@@ -9,12 +9,14 @@
 //! - [`read`]: blocks to verified bytes ([`KeyReader`]).
 //! - [`fs`]: buckets as a filesystem.
 //! - [`health`], [`memory`]: what a gateway tells of itself, and the bound on what it holds.
+//! - [`flow`]: matches the buffers of a transfer to the speed of its client.
 //! - [`lease`]: block ids held ahead; [`exclude`]: datanodes that writers avoid for a while.
 
 pub mod client;
 pub mod config;
 pub mod context;
 pub mod exclude;
+pub mod flow;
 pub mod fs;
 pub mod health;
 pub mod lease;

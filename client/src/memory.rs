@@ -1,50 +1,158 @@
-//! A bound on the memory that bytes on their way through a gateway take, whatever the number of connections.
+//! The budget for bytes that pass through a gateway, whatever the number of connections.
+//!
+//! Short operations [`Memory::reserve`] their bytes and wait for them if necessary. A transfer whose speed depends on
+//! its client uses a [`Flow`](crate::flow::Flow), which holds part of the budget only while the client is fast.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use ozone_common::config::ByteSize;
 use ozone_common::{Error, ErrorCode};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-/// What is counted: so many bytes.
-const UNIT: u64 = 4 << 10;
+use crate::flow::NARROW;
 
-/// See the module.
-pub struct Memory {
+/// The budget is counted in units of this many bytes.
+const UNIT: u64 = 4 << 10;
+/// The largest window once half of the budget is in use.
+const WINDOW_REDUCED: u64 = 4 << 20;
+/// From this many slow transfers on, a new transfer is presumed to be slow too.
+const CROWD: usize = 32;
+
+/// A memory budget. Clones share it.
+#[derive(Clone)]
+pub struct Memory(Arc<Shared>);
+
+struct Shared {
     units: Arc<Semaphore>,
     all: u64,
     wait: Duration,
     waits: metrics::Counter,
+    transfers: Arc<Semaphore>,
+    /// Open transfers that are known to be slow.
+    slow: AtomicUsize,
+    window_returned: Notify,
 }
 
-/// Part of it, given back when dropped.
+/// A part of the budget, returned when dropped.
 pub struct Reservation(#[expect(dead_code, reason = "held, never used")] OwnedSemaphorePermit);
 
+/// The part of the budget that a fast transfer holds.
+pub(crate) struct Window {
+    pub bytes: u64,
+    reservation: Option<Reservation>,
+    memory: Memory,
+}
+
+/// Counts a transfer as slow until it is dropped.
+pub(crate) struct Slow(Memory);
+
 impl Memory {
-    /// `size` in all; whoever needs some waits at most `wait`, which `waits` counts.
+    /// Creates a budget of `size`. A reservation waits for at most `wait`, and `waits` counts those that have to wait.
     pub fn new(size: ByteSize, wait: Duration, waits: metrics::Counter) -> Self {
         let all = (size.get() / UNIT).clamp(1, Semaphore::MAX_PERMITS.min(u32::MAX as usize) as u64);
-        Self { units: Arc::new(Semaphore::new(all as usize)), all, wait, waits }
+        // LIMIT: open transfers. The small buffers of all of them add up to about as much as the budget.
+        let transfers = (all * UNIT).div_ceil(NARROW) as usize;
+        Self(Arc::new(Shared {
+            units: Arc::new(Semaphore::new(all as usize)),
+            all,
+            wait,
+            waits,
+            transfers: Arc::new(Semaphore::new(transfers)),
+            slow: AtomicUsize::new(0),
+            window_returned: Notify::new(),
+        }))
     }
 
-    /// Takes `bytes`, at most all there is; waits, in order of asking, until others have given theirs back.
+    /// Reserves `bytes`, or the whole budget if that is less. Callers wait in the order of their arrival.
     ///
     /// # Errors
-    /// `Overloaded` where that takes too long.
+    /// `Overloaded` if the wait takes too long.
     pub async fn reserve(&self, bytes: u64) -> Result<Reservation, Error> {
-        let units = bytes.div_ceil(UNIT).clamp(1, self.all) as u32;
-        if let Ok(permit) = self.units.clone().try_acquire_many_owned(units) {
+        let units = bytes.div_ceil(UNIT).clamp(1, self.0.all) as u32;
+        self.acquire(&self.0.units, units, "too many bytes are on their way; try again later").await
+    }
+
+    /// Counts a transfer as open.
+    pub(crate) async fn admit_transfer(&self) -> Result<Reservation, Error> {
+        let refusal = "too many transfers are open; try again later, or raise the gateway's memory_max";
+        self.acquire(&self.0.transfers, 1, refusal).await
+    }
+
+    async fn acquire(&self, from: &Arc<Semaphore>, permits: u32, refusal: &str) -> Result<Reservation, Error> {
+        if let Ok(permit) = from.clone().try_acquire_many_owned(permits) {
             return Ok(Reservation(permit));
         }
-        self.waits.increment(1);
-        match timeout(self.wait, self.units.clone().acquire_many_owned(units)).await {
+        self.0.waits.increment(1);
+        match timeout(self.0.wait, from.clone().acquire_many_owned(permits)).await {
             Ok(Ok(permit)) => Ok(Reservation(permit)),
-            Ok(Err(_)) | Err(_) => {
-                Err(Error::new(ErrorCode::Overloaded, "too many bytes are on their way; try again later"))
-            }
+            Ok(Err(_)) | Err(_) => Err(Error::new(ErrorCode::Overloaded, refusal)),
         }
+    }
+
+    fn used_units(&self) -> u64 {
+        self.0.all.saturating_sub(self.0.units.available_permits() as u64)
+    }
+
+    /// Takes a window of up to `wanted` bytes without waiting. An eighth of the budget stays for short operations.
+    pub(crate) fn try_window(&self, wanted: u64) -> Option<Window> {
+        let fits = |bytes: u64, eighths: u64| self.used_units() + bytes.div_ceil(UNIT) <= self.0.all * eighths / 8;
+        let bytes = if fits(wanted, 4) { wanted } else { wanted.min(WINDOW_REDUCED) };
+        let units = fits(bytes, 7).then(|| bytes.div_ceil(UNIT) as u32)?;
+        let permit = self.0.units.clone().try_acquire_many_owned(units).ok()?;
+        Some(Window { bytes, reservation: Some(Reservation(permit)), memory: self.clone() })
+    }
+
+    /// Waits for a window for as long as fast transfers hold them all, but for at most `patience`.
+    pub(crate) async fn wait_for_window(&self, wanted: u64, patience: Duration) -> Option<Window> {
+        if let Some(window) = self.try_window(wanted) {
+            return Some(window);
+        }
+        self.0.waits.increment(1);
+        let returned = async {
+            loop {
+                self.0.window_returned.notified().await;
+                let window = if self.is_crowded() { None } else { self.try_window(wanted) };
+                if window.is_some() || self.is_crowded() {
+                    // The next waiter may be in the same position.
+                    self.0.window_returned.notify_one();
+                    return window;
+                }
+            }
+        };
+        timeout(patience.min(self.0.wait), returned).await.ok().flatten()
+    }
+
+    pub(crate) fn count_slow(&self) -> Slow {
+        self.0.slow.fetch_add(1, Relaxed);
+        metrics::gauge!("ozone_client_slow_transfers").increment(1.0);
+        Slow(self.clone())
+    }
+
+    /// Returns whether many slow transfers are open.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.0.slow.load(Relaxed) >= CROWD
+    }
+
+    /// Returns whether a transfer should give up its window as soon as its client stalls.
+    pub(crate) fn is_scarce(&self) -> bool {
+        self.used_units() > self.0.all / 4 || self.is_crowded()
+    }
+}
+
+impl Drop for Window {
+    fn drop(&mut self) {
+        self.reservation = None;
+        self.memory.0.window_returned.notify_one();
+    }
+}
+
+impl Drop for Slow {
+    fn drop(&mut self) {
+        self.0.0.slow.fetch_sub(1, Relaxed);
+        metrics::gauge!("ozone_client_slow_transfers").decrement(1.0);
     }
 }
 

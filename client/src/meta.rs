@@ -189,6 +189,8 @@ operations! {
     commit_key: CommitKey => KeyCommitted(om::KeyCommitted);
     /// Finds a key.
     lookup_key: LookupKey => KeyFound(om::KeyFound);
+    /// Keeps blocks that are being read from being freed. A [`crate::KeyReader`] does this by itself.
+    renew_read: RenewRead => ReadRenewed(om::ReadRenewed);
     /// Finds up to 1,000 keys, without where their bytes are.
     stat_keys: StatKeys => KeyStats(om::KeyStats);
     /// A page of keys.

@@ -30,8 +30,12 @@ impl Stripe {
     }
 
     fn with_cells(codec: Codec, cell_size: usize) -> Self {
-        let parity = (0..codec.code().parity()).map(|_| PAYLOADS.take(cell_size)).collect();
-        Self { codec, cell_size, written: 0, parity }
+        Self { codec, cell_size, written: 0, parity: Vec::new() }
+    }
+
+    /// Allocates the parity cells on first use, so that a writer that waits between two stripes holds none.
+    fn allocate(&mut self) {
+        self.parity.resize_with(self.codec.code().parity(), || PAYLOADS.take(self.cell_size));
     }
 
     /// Takes the next bytes of the stripe, as many as there are: part of a cell, or several.
@@ -43,6 +47,7 @@ impl Stripe {
         if bytes.len() > room {
             return Err(Error::invalid(format!("a stripe with room for {room} bytes was given {}", bytes.len())));
         }
+        self.allocate();
         while !bytes.is_empty() {
             let (cell, at) = (self.written / self.cell_size, self.written % self.cell_size);
             let (piece, rest) = bytes.split_at(bytes.len().min(self.cell_size - at));
@@ -57,7 +62,8 @@ impl Stripe {
 
     /// The parity cells. As in Ozone, they are as long as the first data cell, and shorter data cells count as if zeros followed: so they must
     /// be given to [`Codec::reconstruct`] too.
-    pub fn finish(self) -> Vec<Buffer> {
+    pub fn finish(mut self) -> Vec<Buffer> {
+        self.allocate();
         if self.written >= self.cell_size {
             return self.parity;
         }

@@ -1,10 +1,15 @@
 //! Settings of the gateway; the default is a working development node.
 
+use std::time::Duration;
+
 use ozone_client::Tuning;
 use ozone_client::fs::path::Root;
 use ozone_common::Error;
 use ozone_common::config::{ByteSize, TimeSpan};
 use serde::{Deserialize, Serialize};
+
+/// LIMIT: time for one message, if `fs.stall_timeout` is longer.
+pub(crate) const MESSAGE_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// The section `fs`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -30,13 +35,14 @@ pub struct Config {
     pub scm_addresses: Vec<String>,
     /// Connections served at once, for each port; more wait to be accepted.
     pub connections_max: usize,
-    /// Memory for bytes under way in both directions. Large requests and answers of RPC have half as much, beside that.
+    /// Memory for the buffers of fast transfers; one open transfer is allowed per 96 KiB of it. Large requests and
+    /// answers of RPC have half as much, beside that.
     pub memory_max: ByteSize,
     /// Memory for what other gateways answered before it was durable, beside that. Where it is full their writes go on, but would not outlive them.
     pub standby_memory_max: ByteSize,
     /// Memory for bytes that are read again and again, beside both; 0 = none are kept.
     pub cache_max: ByteSize,
-    /// How long a connection may take to finish a call or packet, or not take what is sent to it.
+    /// How long a client may make no progress in a packet or a download. Calls and requests get a minute at most.
     pub stall_timeout: TimeSpan,
     /// How long an operation may take, not counting the transfer of bytes.
     pub request_timeout: TimeSpan,
@@ -61,11 +67,11 @@ impl Default for Config {
             others: Vec::new(),
             om_addresses: vec!["127.0.0.1:9862".into()],
             scm_addresses: vec!["127.0.0.1:9860".into()],
-            connections_max: 4096,
+            connections_max: 16_384,
             memory_max: ByteSize::mib(512),
             standby_memory_max: ByteSize::mib(512),
             cache_max: ByteSize::mib(256),
-            stall_timeout: TimeSpan::secs(60),
+            stall_timeout: TimeSpan::mins(10),
             request_timeout: TimeSpan::secs(30),
             always_issue_tokens: false,
             client: Tuning::default(),
@@ -75,6 +81,11 @@ impl Default for Config {
 }
 
 impl Config {
+    /// Returns how long a client, which may not be authenticated yet, may take for one message.
+    pub(crate) fn message_timeout(&self) -> Duration {
+        self.stall_timeout.duration().min(MESSAGE_TIMEOUT_MAX)
+    }
+
     /// Checks the settings as a whole.
     ///
     /// # Errors

@@ -1,7 +1,7 @@
 //! What all connections share.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use ozone_client::CallContext;
@@ -19,7 +19,7 @@ use ring::hmac;
 use tokio::sync::OnceCell;
 
 use crate::config::Config;
-use crate::data::Holdings;
+use crate::data::{Download, Holdings};
 use crate::error::{Answer, Exception, Fault};
 use crate::inodes::Inodes;
 use crate::recent::Recent;
@@ -37,7 +37,7 @@ const FILES_MAX: usize = 16_384;
 const LOCATED_MAX: usize = 4_096;
 /// LIMIT: blocks of a located file that is remembered.
 const LOCATED_BLOCKS_MAX: usize = 256;
-const ANSWERS_MAX: usize = 16_384;
+const ANSWERS_MAX: usize = 131_072;
 
 /// A file that somebody writes to through this gateway.
 #[derive(Clone, Copy, Debug)]
@@ -62,7 +62,7 @@ pub(crate) fn is_hadoops(client: &str) -> bool {
 }
 
 /// A file's bytes as a user found them, who may read them: user, bucket, path and content name them.
-type Named = (String, String, String, Bytes, u64);
+pub(crate) type Named = (String, String, String, Bytes, u64);
 /// A call: its user, the client's id, and its number.
 pub(crate) type CallName = (Arc<str>, Bytes, i32);
 
@@ -91,6 +91,8 @@ pub(crate) struct Gateway {
     pub lost: Recent<u64, ()>,
     /// Where files' bytes are, so that reads of an open stream need not ask.
     located: Recent<Named, Arc<KeyFound>>,
+    /// Files that are being read block after block.
+    pub downloads: Recent<Named, Weak<Download>>,
     /// Files that clients of WebHDFS are about to create.
     pub announced: Announced,
     /// Files that were described lately.
@@ -136,6 +138,7 @@ impl Gateway {
             closed: Recent::new(FILES_MAX),
             lost: Recent::new(FILES_MAX),
             located: Recent::new(LOCATED_MAX),
+            downloads: Recent::new(FILES_MAX),
             announced: Announced::new(),
             inodes: Inodes::new(),
             renames: Renames::default(),

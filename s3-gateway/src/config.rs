@@ -45,7 +45,7 @@ pub struct Config {
     pub connections_max: usize,
     /// Requests worked on at once, not counting those of which only the answer's body is still to go out; more are told to slow down.
     pub requests_max: usize,
-    /// Memory for bodies under way in both directions.
+    /// Memory for the buffers of fast transfers and of short requests. One open transfer is allowed per 96 KiB of it.
     pub memory_max: ByteSize,
     /// How long a request waits for its part of that memory before it is told to slow down.
     pub memory_wait: TimeSpan,
@@ -137,11 +137,11 @@ impl Default for Config {
             block_public_access: true,
             om_addresses: vec!["127.0.0.1:9862".into()],
             connections_max: 16384,
-            requests_max: 1024,
+            requests_max: 8192,
             memory_max: ByteSize::mib(512),
             memory_wait: TimeSpan::secs(10),
             head_timeout: TimeSpan::secs(60),
-            body_timeout: TimeSpan::secs(60),
+            body_timeout: TimeSpan::mins(10),
             request_timeout: TimeSpan::secs(30),
             secret_life: TimeSpan::secs(1),
             kms: String::new(),

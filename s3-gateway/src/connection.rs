@@ -18,6 +18,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use ozone_common::telemetry::RateLimit;
 use ozone_rpc::listener;
+use ozone_rpc::pacing::{Paced, Pacing};
 use ozone_rpc::stall::StallLimit;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, join};
 use tokio::net::tcp::OwnedReadHalf;
@@ -80,6 +81,7 @@ struct Link {
     stream: TokioIo<Box<dyn Stream>>,
     peer: Peer,
     http_2: bool,
+    pacing: Arc<Pacing>,
 }
 
 /// Bytes in both directions, however they come.
@@ -99,7 +101,10 @@ async fn serve<B: Backend>(
     let begun = timeout(gateway.config.head_timeout.duration(), begun);
     let Some(begun) = shutdown.run_until_cancelled(begun).await else { return Ok(()) };
     let link = begun??;
-    if link.http_2 { serve_http2(link, gateway, shutdown).await } else { serve_http1(link, gateway, shutdown).await }
+    match link.http_2 {
+        true => serve_http2(link, gateway, shutdown).await,
+        false => link.pacing.clone().scope(Box::pin(serve_http1(link, gateway, shutdown))).await,
+    }
 }
 
 /// Finds out what a client speaks. Until it has said something, a connection costs little more than its socket.
@@ -110,20 +115,21 @@ async fn begin<B: Backend>(
 ) -> io::Result<Link> {
     let peer = Peer { client: stream.peer_addr()?.ip(), secure: certificate.is_some() };
     let (mut read, write) = stream.into_split();
-    let write = StallLimit::new(write, gateway.config.body_timeout.duration());
+    let pacing = Pacing::new();
+    let write = StallLimit::of_socket(write, gateway.config.body_timeout.duration(), pacing.clone());
     let (stream, http_2): (Box<dyn Stream>, _) = match certificate {
         Some(certificate) => {
             let stream = certificate.acceptor().accept(join(read, write)).await?;
             let http_2 = stream.get_ref().1.alpn_protocol() == Some(HTTP_2);
-            (Box::new(stream), http_2)
+            (Box::new(Paced::new(stream, pacing.clone())), http_2)
         }
         None => {
             let first = first_bytes(&mut read).await?;
             let http_2 = first.starts_with(http2::PREFACE);
-            (Box::new(join(Cursor::new(first).chain(read), write)), http_2)
+            (Box::new(Paced::new(join(Cursor::new(first).chain(read), write), pacing.clone())), http_2)
         }
     };
-    Ok(Link { stream: TokioIo::new(stream), peer, http_2 })
+    Ok(Link { stream: TokioIo::new(stream), peer, http_2, pacing })
 }
 
 /// As many bytes as tell whether the client speaks HTTP/2 without having been asked.
@@ -192,6 +198,7 @@ async fn serve_http2<B: Backend>(
     };
     tokio::select! {
         ended = run(connection, stop, hyper::server::conn::http2::Connection::graceful_shutdown, drain_timeout) => ended,
+        never = streams.shrink_stalled() => match never {},
         () = streams.stalled(body_timeout) => Err("the client leaves an answer alone".into()),
     }
 }

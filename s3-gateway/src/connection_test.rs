@@ -543,9 +543,9 @@ async fn clients_that_keep_silent_are_not_waited_for() {
     client.answer().await.check(400, "RequestTimeout");
     assert!(!server.has("k"));
 
-    // One who is never silent for long, and never done.
+    // A document that is never silent for long, and never done.
     let mut client = server.connect().await;
-    let put = call("PUT", "/bucket/k").body("x".repeat(10_000));
+    let put = call("PUT", "/bucket?tagging").body("x".repeat(10_000));
     client.send(&put.head()).await;
     while client.stream.write_all(b"x").await.is_ok() {
         assert!(begun.elapsed() < LIMIT, "it holds its place for as long as it likes");
@@ -557,13 +557,26 @@ async fn clients_that_keep_silent_are_not_waited_for() {
     let mut client = server.connect().await;
     assert_eq!(client.ask(&call("PUT", "/bucket/big").body(big.clone()).bytes()).await.status, 200);
     client.send(&call("GET", "/bucket/big").bytes()).await;
-    tokio::time::sleep(Duration::from_millis(1000)).await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
     let mut got = 0;
     while client.more().await {
         got += std::mem::take(&mut client.buffer).len();
     }
     assert!(got < big.len(), "the connection ended before all was sent");
     assert!(begun.elapsed() < LIMIT);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn an_object_may_come_at_any_rate() {
+    let server = Server::start(|config| config.body_timeout = TimeSpan::secs(2)).await;
+    let mut client = server.connect().await;
+    client.send(&call("PUT", "/bucket/k").body("x".repeat(10)).head()).await;
+    for _ in 0..10 {
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        client.send(b"x").await;
+    }
+    assert_eq!(client.answer().await.status, 200);
     server.stop().await;
 }
 

@@ -4,8 +4,9 @@
 //! [`Streams`], which says since when the client is waited for.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -15,8 +16,10 @@ use hyper::rt::Executor;
 use hyper::server::conn::http2;
 use hyper_util::rt::TokioTimer;
 use ozone_common::Error;
+use ozone_rpc::pacing::STALL;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::TaskTracker;
 
 use crate::exchange::HEADERS_MAX;
@@ -68,12 +71,16 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Requests {
 /// The requests of one connection.
 pub(crate) struct Streams {
     state: Mutex<State>,
+    /// Notified when a download begins.
+    downloading: Notify,
 }
 
 struct State {
     next: u64,
     /// Of each request, since when its client is to take bytes that it was given; `None` while the work is ours.
     open: BTreeMap<u64, Option<Instant>>,
+    /// The bodies of downloads, which hyper does not poll while their client stalls.
+    downloads: BTreeMap<u64, Weak<Mutex<Unsent>>>,
     /// When the last request ended.
     last_end: Instant,
 }
@@ -93,7 +100,8 @@ impl State {
 impl Streams {
     /// Those of a new connection.
     pub fn new() -> Arc<Self> {
-        Arc::new(Self { state: Mutex::new(State { next: 0, open: BTreeMap::new(), last_end: Instant::now() }) })
+        let state = State { next: 0, open: BTreeMap::new(), downloads: BTreeMap::new(), last_end: Instant::now() };
+        Arc::new(Self { state: Mutex::new(state), downloading: Notify::new() })
     }
 
     /// Begins a request.
@@ -113,6 +121,28 @@ impl Streams {
     /// Returns once the client has left some answer alone for `patience`.
     pub async fn stalled(&self, patience: Duration) {
         self.overdue(patience, State::waiting_since).await;
+    }
+
+    /// Lets downloads whose client has stalled free their buffers. Never returns.
+    pub async fn shrink_stalled(&self) -> Infallible {
+        loop {
+            if self.state.lock().downloads.is_empty() {
+                self.downloading.notified().await;
+            }
+            sleep(2 * STALL).await;
+            let stalled: Vec<_> = {
+                let state = self.state.lock();
+                let is_stalled =
+                    |number| state.open.get(number).copied().flatten().is_some_and(|since| since.elapsed() >= STALL);
+                state
+                    .downloads
+                    .iter()
+                    .filter(|(number, _)| is_stalled(*number))
+                    .filter_map(|(_, unsent)| unsent.upgrade())
+                    .collect()
+            };
+            stalled.iter().for_each(|unsent| unsent.lock().shrink());
+        }
     }
 
     async fn overdue(&self, patience: Duration, since: impl Fn(&State) -> Option<Instant>) {
@@ -144,22 +174,45 @@ impl Drop for Stream {
     fn drop(&mut self) {
         let mut state = self.streams.state.lock();
         state.open.remove(&self.number);
+        state.downloads.remove(&self.number);
         state.last_end = Instant::now();
     }
 }
 
 /// An answer's body, in pieces of which few fit into what a stream may keep here.
 pub(crate) struct Watched {
+    unsent: Arc<Mutex<Unsent>>,
+    is_download: bool,
+    stream: Stream,
+}
+
+struct Unsent {
     payload: Payload,
     /// What is left of the last piece of the payload.
     rest: Bytes,
-    stream: Stream,
+    is_rest_copied: bool,
+}
+
+impl Unsent {
+    fn shrink(&mut self) {
+        self.payload.still_sending();
+        if !std::mem::replace(&mut self.is_rest_copied, true) {
+            // This copy of payload frees the much larger buffer that the piece lies in.
+            self.rest = Bytes::copy_from_slice(&self.rest);
+        }
+    }
 }
 
 impl Watched {
     /// The body of the answer to the request that has this place.
     pub fn new(payload: Payload, stream: Stream) -> Self {
-        Self { payload, rest: Bytes::new(), stream }
+        let is_download = matches!(payload, Payload::Pieces { .. });
+        let unsent = Arc::new(Mutex::new(Unsent { payload, rest: Bytes::new(), is_rest_copied: false }));
+        if is_download {
+            stream.streams.state.lock().downloads.insert(stream.number, Arc::downgrade(&unsent));
+            stream.streams.downloading.notify_one();
+        }
+        Self { unsent, is_download, stream }
     }
 }
 
@@ -168,30 +221,34 @@ impl Body for Watched {
     type Error = Error;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
-        let this = self.get_mut();
-        if this.rest.is_empty() {
+        let Unsent { payload, rest, is_rest_copied } = &mut *self.unsent.lock();
+        if rest.is_empty() {
             // Asked for more: the client took what there was.
-            this.stream.wait_for_client(None);
-            match ready!(Pin::new(&mut this.payload).poll_frame(cx)) {
+            self.stream.wait_for_client(None);
+            match ready!(Pin::new(payload).poll_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
-                    Ok(bytes) => this.rest = bytes,
+                    Ok(bytes) => (*rest, *is_rest_copied) = (bytes, false),
                     Err(other) => return Poll::Ready(Some(Ok(other))),
                 },
                 end => return Poll::Ready(end),
             }
         }
-        let piece = this.rest.split_to(this.rest.len().min(UNSENT_MAX));
-        this.stream.wait_for_client(Some(Instant::now()));
+        let piece = rest.split_to(rest.len().min(UNSENT_MAX));
+        // A copy of payload: the library keeps the piece for as long as the client likes, and with it its whole buffer.
+        let piece = if self.is_download { Bytes::copy_from_slice(&piece) } else { piece };
+        self.stream.wait_for_client(Some(Instant::now()));
         Poll::Ready(Some(Ok(Frame::data(piece))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.rest.is_empty() && self.payload.is_end_stream()
+        let unsent = self.unsent.lock();
+        unsent.rest.is_empty() && unsent.payload.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        let payload = self.payload.size_hint();
-        payload.exact().map_or(payload, |length| SizeHint::with_exact(length + self.rest.len() as u64))
+        let unsent = self.unsent.lock();
+        let payload = unsent.payload.size_hint();
+        payload.exact().map_or(payload, |length| SizeHint::with_exact(length + unsent.rest.len() as u64))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use http::StatusCode;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http_body::{Frame, SizeHint};
-use ozone_client::memory::Reservation;
+use ozone_client::flow::Flow;
 use ozone_common::Error;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
@@ -86,10 +86,9 @@ impl Response {
         self
     }
 
-    /// The same with a body that begins with `first` and goes on with what `rest` gives. The reservation of memory is given back
-    /// when all has gone out.
-    pub fn stream(mut self, first: Bytes, rest: Box<dyn Pieces>, reservation: Reservation) -> Self {
-        self.body = Payload::Pieces { first, rest, _reservation: reservation };
+    /// The same with a body that begins with `first` and goes on with what `rest` gives. `flow` limits the read-ahead of `rest`.
+    pub fn stream(mut self, first: Bytes, rest: Box<dyn Pieces>, flow: Flow) -> Self {
+        self.body = Payload::Pieces { first, rest, flow: Box::new(flow) };
         self
     }
 
@@ -118,6 +117,8 @@ pub(crate) trait Pieces: Send {
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Error>>;
     /// Bytes still to come.
     fn remaining(&self) -> u64;
+    /// Limits the read-ahead; see `KeyReader::set_window`.
+    fn set_window(&mut self, _bytes: u64) {}
 }
 
 /// The body of an answer.
@@ -127,12 +128,20 @@ pub(crate) enum Payload {
     /// Bytes at hand.
     Whole(Bytes),
     /// Bytes that come as they are read.
-    Pieces { first: Bytes, rest: Box<dyn Pieces>, _reservation: Reservation },
+    Pieces { first: Bytes, rest: Box<dyn Pieces>, flow: Box<Flow> },
     /// See [`Response::eventually`].
     Later { id: Arc<str>, work: BoxFuture<'static, S3Result<Response>>, ticks: Box<Interval>, declared: bool },
 }
 
 impl Payload {
+    /// Notes that the client has not taken the last bytes yet. For connections that do not poll a stalled body.
+    pub fn still_sending(&mut self) {
+        if let Self::Pieces { rest, flow, .. } = self {
+            flow.still_sending();
+            rest.set_window(flow.window());
+        }
+    }
+
     /// Its bytes; `None` where that shows only as it goes out.
     pub fn length(&self) -> Option<u64> {
         http_body::Body::size_hint(self).exact()
@@ -153,17 +162,19 @@ impl http_body::Body for Payload {
                 *this = Self::Empty;
                 if bytes.is_empty() { Poll::Ready(None) } else { frame(bytes) }
             }
-            Self::Pieces { first, .. } if !first.is_empty() => frame(std::mem::take(first)),
-            Self::Pieces { rest, .. } => match rest.poll_next(cx) {
-                Poll::Ready(Ok(Some(bytes))) => frame(bytes),
-                Poll::Ready(Ok(None)) => {
+            Self::Pieces { first, rest, flow } => {
+                let writable = flow.poll_send(cx);
+                rest.set_window(flow.window());
+                ready!(writable);
+                // After an error the connection breaks: the client must not take what came for the whole.
+                let next = if first.is_empty() { ready!(rest.poll_next(cx))? } else { Some(std::mem::take(first)) };
+                let Some(bytes) = next else {
                     *this = Self::Empty;
-                    Poll::Ready(None)
-                }
-                // The connection breaks: the client must not take what came for the whole.
-                Poll::Ready(Err(error)) => Poll::Ready(Some(Err(error))),
-                Poll::Pending => Poll::Pending,
-            },
+                    return Poll::Ready(None);
+                };
+                flow.sent(bytes.len());
+                frame(bytes)
+            }
             Self::Later { id, work, ticks, declared } => {
                 if !*declared {
                     *declared = true;

@@ -221,7 +221,6 @@ async fn who_asks_for_too_much_is_told_when_to_come_again() {
         config.memory_max = ByteSize::mib(16);
         config.memory_wait = TimeSpan::millis(50);
         config.request_timeout = TimeSpan::secs(7);
-        config.client.chunk_size = ByteSize::mib(2); // of which a large object takes eight
     })
     .await;
     let slow_down = async |call: Call| {
@@ -241,13 +240,23 @@ async fn who_asks_for_too_much_is_told_when_to_come_again() {
     server.twin.state.lock().fail_commit = Some(Error::new(ErrorCode::Overloaded, "too many changes wait"));
     slow_down(call("PUT", "/bucket/k").body("x")).await;
 
-    // A body on its way has all the memory there is.
+    // A stalled upload keeps nobody from the memory, but other requests can use it up.
     let large = call("PUT", "/bucket/large").body(vec![b'x'; 20 << 20]);
     let mut client = begin(&large, 1 << 20).await;
     free_places(1).await;
-    slow_down(call("PUT", "/bucket/k").body("x")).await;
+    assert_eq!(server.connect().await.ask(&call("PUT", "/bucket/k").body("x").bytes()).await.status, 200);
+    let returned = async {
+        loop {
+            if let Ok(all) = gateway.memory.reserve(u64::MAX).await {
+                break all;
+            }
+        }
+    };
+    let all = timeout(LIMIT, returned).await.expect("the stalled upload returns its window");
+    slow_down(call("PUT", "/bucket?tagging").body("<Tagging/>")).await;
     client.send(&large.body[1 << 20..]).await;
     assert_eq!(client.answer().await.status, 200);
+    drop(all);
 
     // As many requests are worked on as may be.
     let small = call("PUT", "/bucket/small").body("hello");

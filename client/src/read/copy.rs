@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use ozone_common::Error;
+use ozone_proto::common::v1::LocatedBlock;
 
 use super::fetch::{Fetch, Piece, Source};
 use crate::client::Client;
@@ -22,4 +23,14 @@ pub(crate) async fn read(
         pieces.push(piece);
     }
     Ok(pieces)
+}
+
+/// Returns all verified bytes of a block, in order.
+pub(crate) async fn read_whole(
+    client: &Client,
+    request_id: &Arc<str>,
+    located: &LocatedBlock,
+) -> Result<Vec<Piece>, Error> {
+    let source = Arc::new(Source::new(located)?);
+    read(client, request_id, &source, 0..source.block.length).await
 }

@@ -1,6 +1,7 @@
 //! A range of a key.
 //!
 //! Memory of one reader: `prefetch` reads of `read_size` (2 × 4 MiB by default), whatever the length of the key; of an erasure-coded one, as many stripes.
+//! [`KeyReader::set_window`] lowers that.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -11,15 +12,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use ozone_common::checksum::{crc32c_combine, windows};
+use ozone_common::checksum::{crc32c, crc32c_combine, windows};
+use ozone_common::limits::BYTES_PER_CHECKSUM;
 use ozone_common::{Error, ErrorCode, RetryClass};
-use ozone_proto::om::v1::{BucketAddress, KeyFound, LookupKey};
+use ozone_proto::om::v1::{BucketAddress, KeyFound, KeyInfo, LookupKey};
 use tokio::time::timeout_at;
 
 use super::fetch::{Fetch, Piece, Source};
+use super::lease::{ReadLease, overlaps};
 use super::stripe::StripeFetch;
 use crate::client::Client;
 use crate::context::CallContext;
+use crate::flow::NARROW;
 
 /// A token that ends within this is not used to begin a read.
 const TOKEN_MARGIN_MS: u64 = 3_000;
@@ -28,6 +32,10 @@ const BEGIN_WITHIN_MS: u64 = 2_000;
 /// Look-ups without a byte gained, after which the last error is the answer.
 const REFRESHES_MAX: u32 = 3;
 const REFRESH_PAUSE: Duration = Duration::from_millis(200);
+/// A reader of up to this many bytes has them after one request, so it needs no lease.
+const UNLEASED_MAX: u64 = 64 << 10;
+/// Bytes that a reader with a window returns at a time. A stalled connection keeps a copy of one such slice.
+const SLICE_MAX: usize = 256 << 10;
 
 /// The CRC32C of a block that is read from its first byte on.
 #[derive(Clone, Copy)]
@@ -35,6 +43,25 @@ struct Running {
     block: u64,
     length: u64,
     crc32c: u32,
+}
+
+/// A verified piece that is being returned in slices.
+#[derive(Default)]
+struct Current {
+    bytes: Bytes,
+    /// CRC32C of each 16 KiB of `bytes`; empty if they are not at hand.
+    windows: Vec<u32>,
+    /// How many of the bytes were returned.
+    given: usize,
+    /// The block's checksum up to this piece, if the block is being read from its first byte.
+    before: Option<Running>,
+}
+
+/// Where a reader's blocks are, after a refresh.
+struct Refreshed {
+    found: KeyFound,
+    /// The key is gone, and the blocks were located through the lease.
+    is_leased: bool,
 }
 
 /// A read under way.
@@ -71,7 +98,8 @@ impl Stretch {
     }
 }
 
-/// Reads a range of one generation of a key; dropping it gives the rest up.
+/// Reads a range of one generation of a key; dropping it gives the rest up. Once it has returned its first bytes, it
+/// reads to the end even if the key is overwritten or deleted, for at most `om.read_lease_max`.
 pub struct KeyReader {
     client: Client,
     ctx: CallContext,
@@ -90,9 +118,17 @@ pub struct KeyReader {
     planned: u64,
     fetches: VecDeque<Stretch>,
     running: Option<Running>,
-    /// Of the bytes that were given last.
-    windows: Vec<u32>,
-    refreshing: Option<BoxFuture<'static, Result<KeyFound, Error>>>,
+    /// `at` is behind all of it.
+    current: Current,
+    /// The CRC32Cs of the bytes that were returned last, if the caller wants them and they are at hand.
+    windows: Option<Vec<u32>>,
+    /// See [`KeyReader::set_window`].
+    window: Option<u64>,
+    lease: Option<Arc<ReadLease>>,
+    /// The lease is the caller's, whose download has begun with an earlier reader.
+    is_lease_shared: bool,
+    token_margin_ms: u64,
+    refreshing: Option<BoxFuture<'static, Result<Refreshed, Error>>>,
     refreshes: u32,
     begun: bool,
 }
@@ -125,6 +161,35 @@ impl Client {
         found: &KeyFound,
         range: Range<u64>,
     ) -> Result<KeyReader, Error> {
+        let mut reader = self.unleased_reader(ctx, bucket, found, range)?;
+        reader.take_lease(found);
+        Ok(reader)
+    }
+
+    /// Like [`Client::reader`], for a range that `lease` covers. The key need not exist any more, and the tokens in
+    /// `found` may have expired.
+    ///
+    /// # Errors
+    /// As [`Client::reader`].
+    pub fn leased_reader(
+        &self,
+        ctx: &CallContext,
+        bucket: &BucketAddress,
+        found: &KeyFound,
+        range: Range<u64>,
+        lease: Arc<ReadLease>,
+    ) -> Result<KeyReader, Error> {
+        let reader = self.unleased_reader(ctx, bucket, found, range)?;
+        Ok(KeyReader { lease: Some(lease), is_lease_shared: true, ..reader })
+    }
+
+    fn unleased_reader(
+        &self,
+        ctx: &CallContext,
+        bucket: &BucketAddress,
+        found: &KeyFound,
+        range: Range<u64>,
+    ) -> Result<KeyReader, Error> {
         let info = found.info.as_ref().ok_or_else(|| Error::internal("the OM's answer has no key"))?;
         if info.meta.as_ref().is_some_and(|meta| meta.encryption.is_some()) {
             return Err(Error::new(ErrorCode::NotSupported, "the key is encrypted: it can be read over S3 only"));
@@ -146,7 +211,12 @@ impl Client {
             planned: range.start,
             fetches: VecDeque::new(),
             running: None,
-            windows: Vec::new(),
+            current: Current::default(),
+            windows: None,
+            window: None,
+            lease: None,
+            is_lease_shared: false,
+            token_margin_ms: TOKEN_MARGIN_MS,
             refreshing: None,
             refreshes: 0,
             begun: false,
@@ -180,15 +250,35 @@ impl KeyReader {
     /// # Errors
     /// As [`KeyReader::next`].
     pub async fn next_summed(&mut self) -> Result<Option<(Bytes, Vec<u32>)>, Error> {
-        self.windows.clear();
+        self.windows = Some(Vec::new());
         let Some(bytes) = self.next().await? else { return Ok(None) };
-        let crcs = if self.windows.is_empty() { windows(&bytes) } else { std::mem::take(&mut self.windows) };
+        let crcs = self.windows.take().filter(|crcs| !crcs.is_empty()).unwrap_or_else(|| windows(&bytes));
         Ok(Some((bytes, crcs)))
     }
 
     /// Bytes that are still to come.
     pub fn remaining(&self) -> u64 {
-        self.end - self.at
+        self.end - self.at + (self.current.bytes.len() - self.current.given) as u64
+    }
+
+    /// Limits the read-ahead to about `bytes`, and returns at most 256 KiB at a time from now on. If the limit shrinks,
+    /// bytes that were read ahead are dropped and fetched again when they are needed.
+    pub fn set_window(&mut self, bytes: u64) {
+        if self.window.replace(bytes).is_none_or(|before| before <= bytes) {
+            return;
+        }
+        let Current { bytes, given, before, .. } = std::mem::take(&mut self.current);
+        if given < bytes.len() {
+            self.at -= (bytes.len() - given) as u64;
+            let length = given as u64;
+            self.running = before.map(|before| Running {
+                length: before.length + length,
+                crc32c: crc32c_combine(before.crc32c, crc32c(&bytes[..given]), length),
+                ..before
+            });
+        }
+        self.fetches.clear();
+        self.planned = self.at;
     }
 
     /// [`KeyReader::next`] for streams of bodies; without the deadline of the first byte.
@@ -197,6 +287,9 @@ impl KeyReader {
     /// As [`KeyReader::next`].
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Error>> {
         loop {
+            if !self.current.bytes.is_empty() {
+                return Poll::Ready(Ok(Some(self.next_slice())));
+            }
             if self.at >= self.end {
                 return Poll::Ready(Ok(None));
             }
@@ -208,7 +301,7 @@ impl KeyReader {
             if let Some(refreshing) = &mut self.refreshing {
                 let Poll::Ready(outcome) = refreshing.poll_unpin(cx) else { return Poll::Pending };
                 self.refreshing = None;
-                if let Err(error) = outcome.and_then(|found| self.relocate(&found)) {
+                if let Err(error) = outcome.and_then(|refreshed| self.relocate(&refreshed)) {
                     return Poll::Ready(Err(self.final_error(error)));
                 }
             }
@@ -221,10 +314,7 @@ impl KeyReader {
                 continue;
             };
             match head.poll_next(cx) {
-                Poll::Ready(Ok(Some(piece))) => match self.give(piece) {
-                    Ok(bytes) => return Poll::Ready(Ok(Some(bytes))),
-                    Err(error) => return Poll::Ready(Err(error)),
-                },
+                Poll::Ready(Ok(Some(piece))) => self.give(piece)?,
                 Poll::Ready(Ok(None)) => {
                     self.fetches.pop_front();
                 }
@@ -247,24 +337,38 @@ impl KeyReader {
         }
     }
 
-    /// What a piece is for the caller. A block that was read whole is compared with its committed checksum before its last
+    fn next_slice(&mut self) -> Bytes {
+        let Current { bytes, windows, given, .. } = &mut self.current;
+        let from = *given;
+        *given = if self.window.is_some() { bytes.len().min(from + SLICE_MAX) } else { bytes.len() };
+        if let Some(wanted) = &mut self.windows {
+            let of_slice = windows.get(from / BYTES_PER_CHECKSUM..given.div_ceil(BYTES_PER_CHECKSUM));
+            *wanted = of_slice.unwrap_or_default().to_vec();
+        }
+        if *given < bytes.len() {
+            return bytes.slice(from..*given);
+        }
+        let mut last = std::mem::take(&mut self.current).bytes;
+        bytes::Buf::advance(&mut last, from);
+        last
+    }
+
+    /// Makes a piece the current one. A block that was read whole is compared with its committed checksum before its last
     /// bytes are given.
-    fn give(&mut self, piece: Piece) -> Result<Bytes, Error> {
+    fn give(&mut self, piece: Piece) -> Result<(), Error> {
         let stretch = self.fetches.front().ok_or_else(|| Error::internal("a piece of no read"))?;
         let (source, cache) = (stretch.source(), self.client.inner.cache.as_ref());
         let in_block = self.at - source.offset;
         let length = piece.bytes.len() as u64;
-        let running = match (self.running, piece.crc32c) {
-            (_, Some(crc32c)) if in_block == 0 => Some(Running { block: source.block.id, length, crc32c }),
-            (Some(running), Some(crc32c)) if running.block == source.block.id && running.length == in_block => {
-                Some(Running {
-                    length: running.length + length,
-                    crc32c: crc32c_combine(running.crc32c, crc32c, length),
-                    ..running
-                })
-            }
-            _ => None,
+        let before = match self.running {
+            _ if in_block == 0 => Some(Running { block: source.block.id, length: 0, crc32c: 0 }),
+            running => running.filter(|running| running.block == source.block.id && running.length == in_block),
         };
+        let running = before.zip(piece.crc32c).map(|(before, crc32c)| Running {
+            length: before.length + length,
+            crc32c: if in_block == 0 { crc32c } else { crc32c_combine(before.crc32c, crc32c, length) },
+            ..before
+        });
         self.running = running;
         if let Some(running) = running
             && running.length == source.block.length
@@ -283,30 +387,51 @@ impl KeyReader {
             cache.offer(&source.block, in_block, &piece);
         }
         self.at += length;
-        self.windows = piece.windows;
+        self.current = Current { bytes: piece.bytes, windows: piece.windows, given: 0, before };
         self.begun = true;
         self.refreshes = 0;
-        Ok(piece.bytes)
+        Ok(())
+    }
+
+    /// Returns how many reads may be in flight, and the most bytes of each.
+    fn read_ahead(&self) -> (usize, u64) {
+        let tuning = &self.client.inner.tuning;
+        match self.window {
+            Some(..=NARROW) => (1, NARROW),
+            // The budget counts a stripe as one read, although a stripe of many cells is larger.
+            Some(window) if window < (tuning.read_size.get() * tuning.prefetch as u64).min(self.end - self.planned) => {
+                (tuning.prefetch, (window / tuning.prefetch as u64).next_multiple_of(BYTES_PER_CHECKSUM as u64))
+            }
+            _ => (tuning.prefetch, u64::MAX),
+        }
+    }
+
+    fn take_lease(&mut self, found: &KeyFound) {
+        if !self.is_lease_shared && !found.is_inline && (self.lease.is_some() || self.end - self.at > UNLEASED_MAX) {
+            self.lease = Some(self.client.lease(found, self.at..self.end));
+        }
     }
 
     /// Fills the queue of fetches.
     fn plan(&mut self) -> Result<(), Error> {
-        let tuning = &self.client.inner.tuning;
-        let read_size = tuning.read_size.get();
+        let (prefetch, read_max) = self.read_ahead();
+        let read_size = self.client.inner.tuning.read_size.get();
         let mut now_ms = None;
-        while self.fetches.len() < tuning.prefetch && self.planned < self.end {
+        while self.fetches.len() < prefetch && self.planned < self.end {
             let at = self.sources.partition_point(|source| source.end() <= self.planned);
             let Some(source) = self.sources.get(at) else {
                 return Err(Error::internal(format!("no block holds byte {} of the key", self.planned)));
             };
             let now_ms = *now_ms.get_or_insert_with(|| self.client.inner.env.clock.now_ms());
-            if source.token.expires_ms <= now_ms.saturating_add(TOKEN_MARGIN_MS) && self.refreshes < REFRESHES_MAX {
+            if source.token.expires_ms <= now_ms.saturating_add(self.token_margin_ms) && self.refreshes < REFRESHES_MAX
+            {
                 return Ok(());
             }
             let from = self.planned - source.offset;
             // Ends at multiples of the read size, or with the stripe, so that no window is read twice.
             let step = source.scheme.map_or(read_size, |scheme| scheme.stripe_size() as u64);
             let to = ((from / step + 1) * step).min(source.block.length).min(self.end - source.offset);
+            let to = to.min(read_max.saturating_add(from - from % BYTES_PER_CHECKSUM as u64));
             let (client, request_id) = (&self.client, &self.ctx.request_id);
             if let Some(piece) = client.inner.cache.as_ref().and_then(|cache| cache.get(&source.block, from..to)) {
                 self.planned += piece.bytes.len() as u64;
@@ -338,21 +463,39 @@ impl KeyReader {
             version: self.version.clone(),
             markers: false,
         };
+        // Before the first byte the caller can start again with the key's new content.
+        let lease = self.lease.clone().filter(|_| self.begun || self.is_lease_shared);
+        let (rest, content) = (self.at..self.end, self.content);
         self.refreshing = Some(
             async move {
                 tokio::time::sleep(pause).await;
-                client.lookup_key(&ctx, request).await
+                let (error, lease) = match (client.lookup_key(&ctx, request).await, lease) {
+                    (Err(error), Some(lease)) => (error, lease),
+                    (found, _) => return found.map(|found| Refreshed { found, is_leased: false }),
+                };
+                let blocks = client.locate_blocks(&ctx, &lease.blocks(&rest)).await.map_err(|lease_error| {
+                    error.context(format_args!("the download cannot continue under its read lease ({lease_error})"))
+                })?;
+                let info = Some(KeyInfo { content, ..KeyInfo::default() });
+                Ok(Refreshed { found: KeyFound { info, blocks, ..KeyFound::default() }, is_leased: true })
             }
             .boxed(),
         );
     }
 
-    fn relocate(&mut self, found: &KeyFound) -> Result<(), Error> {
+    fn relocate(&mut self, Refreshed { found, is_leased }: &Refreshed) -> Result<(), Error> {
         match &found.info {
             Some(info) if info.content == self.content => {}
             _ => return Err(Error::new(ErrorCode::KeyChanged, "the key was written anew meanwhile")),
         }
         self.locate(found)?;
+        if !is_leased {
+            self.take_lease(found);
+        }
+        // Tokens that live for less than the usual margin would otherwise be refreshed before every read.
+        let expires_ms = self.sources.first().map_or(u64::MAX, |source| source.token.expires_ms);
+        let left_ms = expires_ms.saturating_sub(self.client.inner.env.clock.now_ms());
+        self.token_margin_ms = TOKEN_MARGIN_MS.min(left_ms / 2);
         self.fetches.clear();
         self.planned = self.at;
         Ok(())
@@ -370,12 +513,14 @@ impl KeyReader {
             return Ok(());
         }
         // The answer may hold only the blocks of the range that was asked for.
-        let mut next = found.blocks.first().map_or(0, |first| first.offset);
+        let rest = self.at..self.end;
+        let mut blocks = found.blocks.iter().filter(|located| overlaps(located, &rest)).peekable();
+        let mut next = blocks.peek().map_or(0, |first| first.offset);
         if next > self.at {
             return Err(Error::internal(format!("the key's blocks begin at {next}, after byte {}", self.at)));
         }
         self.sources.clear();
-        for located in &found.blocks {
+        for located in blocks {
             let source = Source::new(located)?;
             if source.offset != next || source.block.length == 0 {
                 return Err(Error::internal(format!("the key's blocks leave a gap at {next}")));

@@ -188,8 +188,11 @@ impl BlockWriter {
         let mut failed = Vec::new();
         for replica in &self.replicas {
             // One after the other, so that chunks of a block reach each replica in order. This waits for credit only,
-            // which a datanode that stands still uses up; it must not hold up the others for long.
-            match replica.connection.send(&request, payload.clone(), deadline.min(Instant::now() + late)).await {
+            // which a datanode that stands still uses up; it must not hold up the others for long, unless the block
+            // cannot do without it.
+            let is_needed = self.replicas.len() - failed.len() <= self.lease.min_replicas;
+            let until = if is_needed { deadline } else { deadline.min(Instant::now() + late) };
+            match replica.connection.send(&request, payload.clone(), until).await {
                 Ok(mut answer) => answers.push((replica.index, async move { answer.wait(deadline).await })),
                 Err(error) => failed.push((replica.index, error)),
             }
@@ -204,6 +207,13 @@ impl BlockWriter {
         self.crc32c = crc32c_combine(self.crc32c, combine_windows(crcs, length as u64), length as u64);
         self.sent += length as u64;
         Ok(Pushed::Taken)
+    }
+
+    /// Waits until all chunks are acknowledged, or their replicas have failed.
+    pub(crate) async fn drain(&mut self) {
+        while !self.in_flight.is_empty() {
+            self.settle_one().await;
+        }
     }
 
     async fn settle_one(&mut self) {
@@ -226,9 +236,7 @@ impl BlockWriter {
 
     /// Makes the block final on all replicas, or seals it on those that are left. `None` where it has no bytes.
     pub(crate) async fn finish(mut self) -> Result<Option<(Block, GrantHold)>, Error> {
-        while !self.in_flight.is_empty() {
-            self.settle_one().await;
-        }
+        self.drain().await;
         if self.sent == 0 {
             self.client.note_failures(&self.lease, &self.failed)?;
             return Ok(None);

@@ -52,6 +52,7 @@ pub struct FileWriter {
     /// See [`FileWriter::close_concat`]; 0 = none.
     concat: u64,
     writer: Option<KeyWriter>,
+    is_narrow: bool,
     tail: Tail,
     failure: Option<Error>,
     /// `None` where somebody else has the file open.
@@ -138,6 +139,7 @@ impl Client {
             epoch: 0,
             concat: 0,
             writer: None,
+            is_narrow: false,
             tail: Tail::default(),
             failure: None,
             renewal: None,
@@ -177,12 +179,29 @@ impl FileWriter {
         self.end(outcome)
     }
 
+    /// See [`KeyWriter::set_narrow`].
+    ///
+    /// # Errors
+    /// As [`FileWriter::write`].
+    pub async fn set_narrow(&mut self, is_narrow: bool) -> Result<(), Error> {
+        self.is_narrow = is_narrow;
+        match &mut self.writer {
+            Some(writer) => writer.set_narrow(is_narrow).await,
+            None => Ok(()),
+        }
+    }
+
     async fn take(&mut self, bytes: Bytes) -> Result<(), Error> {
         let mut writer = match self.writer.take() {
             Some(writer) => writer,
-            None => self.client.writer(&self.ctx.renewed(STEP), &self.bucket, None)?,
+            None => {
+                let mut writer = self.client.writer(&self.ctx.renewed(STEP), &self.bucket, None)?;
+                writer.set_narrow(self.is_narrow).await?;
+                writer
+            }
         };
         self.tail.add(&bytes);
+        self.tail.fit(&self.client.inner.write_budgets.long_tails);
         let before = std::mem::take(&mut self.inline);
         if !before.is_empty() {
             writer.write(before).await?;
@@ -223,8 +242,11 @@ impl FileWriter {
         }
         writer.use_blocks();
         writer.renew(&self.ctx.renewed(STEP));
-        self.commit(Some(writer.finish().await?), false, None).await?;
-        match is_first {
+        let written = writer.finish().await?;
+        // The tail counts one block for each sync, but a writer that paused or lost a replica has made several.
+        let is_one_block = written.blocks.len() == 1;
+        self.commit(Some(written), false, None).await?;
+        match is_first || !is_one_block {
             true => self.tail.clear(),
             false => self.tail.synced(None),
         }

@@ -1,24 +1,35 @@
 //! A key's or part's bytes, from the first write to what the caller commits.
 //!
 //! Memory of one writer: up to 1 MiB buffered, then one chunk being filled and two windows of chunks in flight (a block
-//! that is being finished and the next one).
+//! that is being finished and the next one). A narrow writer ([`KeyWriter::set_narrow`]) holds 128 KiB.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use ozone_common::checksum::{crc32c, crc32c_combine, windows_of_pieces};
-use ozone_common::limits::{OBJECT_LENGTH_MAX, SMALL_BLOCK_MAX};
+use ozone_common::limits::{BYTES_PER_CHECKSUM, OBJECT_LENGTH_MAX, SMALL_BLOCK_MAX};
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::common::v1::{Block, Durability};
 use ozone_proto::om::v1::{self as om, BucketInfo};
 use ozone_rpc::data::Payload;
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::block_writer::{BlockWriter, Pushed};
 use super::shard_writer::ShardWriter;
 use super::small;
+use super::staging::Staging;
 use crate::client::Client;
 use crate::context::CallContext;
 use crate::lease::GrantHold;
+use crate::read::copy;
+
+/// Bytes that a narrow writer buffers. Every stripe size is a multiple of this.
+const CHUNK_NARROW: usize = 128 << 10;
+/// A narrow writer extends or ends a block that has not grown for this long. A datanode whose container is closing
+/// discards an open block after 90 s without growth.
+const BLOCK_IDLE_MAX: Duration = Duration::from_secs(20);
 
 /// What was written, for the commit.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -127,6 +138,12 @@ pub struct KeyWriter {
     streaming: bool,
     chunk: Payload,
     block: Option<LargeBlock>,
+    /// Bytes of `block`, and when it last grew.
+    block_length: u64,
+    grown_at: Option<Instant>,
+    is_narrow: bool,
+    /// Bytes that come before `chunk`. Only a narrow erasure-coded writer has any.
+    staging: Staging,
     finishing: Option<Finishing>,
     blocks: Vec<Block>,
     holds: Vec<GrantHold>,
@@ -155,6 +172,10 @@ impl Client {
             streaming: size_hint.is_some_and(|size| size > SMALL_BLOCK_MAX as u64),
             chunk: Payload::default(),
             block: None,
+            block_length: 0,
+            grown_at: None,
+            is_narrow: false,
+            staging: Staging::default(),
             finishing: None,
             blocks: Vec::new(),
             holds: Vec::new(),
@@ -176,6 +197,78 @@ impl KeyWriter {
         self.check()?;
         self.busy = true;
         let outcome = self.take(bytes).await;
+        self.conclude(outcome)
+    }
+
+    /// Switches between a narrow writer, which holds little memory while its bytes arrive slowly, and one that is built
+    /// for throughput. Calling it every few seconds while no bytes arrive lets a narrow writer pause for any time.
+    ///
+    /// Not cancel-safe, like [`KeyWriter::write`].
+    ///
+    /// # Errors
+    /// As [`KeyWriter::write`].
+    pub async fn set_narrow(&mut self, is_narrow: bool) -> Result<(), Error> {
+        if !is_narrow && !self.is_narrow {
+            return Ok(());
+        }
+        self.check()?;
+        self.busy = true;
+        // Boxed, here and below, to keep the rarely used state out of every upload's future.
+        let outcome = Box::pin(self.adapt(is_narrow)).await;
+        self.conclude(outcome)
+    }
+
+    async fn adapt(&mut self, is_narrow: bool) -> Result<(), Error> {
+        match (std::mem::replace(&mut self.is_narrow, is_narrow), is_narrow) {
+            (_, false) => self.unstage().await,
+            (false, true) => self.shrink().await,
+            (true, true) => self.tend_idle_block().await,
+        }
+    }
+
+    /// Sends what is buffered beyond a narrow chunk.
+    async fn shrink(&mut self) -> Result<(), Error> {
+        self.end_partial_stripe().await?;
+        self.streaming |= self.length > CHUNK_NARROW as u64;
+        let mut buffered = std::mem::take(&mut self.pieces).into_pieces();
+        buffered.extend(std::mem::take(&mut self.chunk).into_pieces());
+        for piece in buffered {
+            if self.streaming { self.feed_narrow(piece).await? } else { self.pieces.push(piece) }
+        }
+        // A copy of payload: what is left must not keep the large buffers alive that it arrived in.
+        for left in [&mut self.pieces, &mut self.chunk] {
+            *left = Bytes::from(left.slices().collect::<Vec<_>>().concat()).into();
+        }
+        Ok(())
+    }
+
+    /// Ends an erasure-coded block that holds the parity of an incomplete stripe.
+    async fn end_partial_stripe(&mut self) -> Result<(), Error> {
+        let is_partial = |scheme: ozone_ec::Scheme| !self.block_length.is_multiple_of(scheme.stripe_size() as u64);
+        if self.replication.scheme().is_some_and(is_partial) { self.end_block().await } else { Ok(()) }
+    }
+
+    async fn end_block(&mut self) -> Result<(), Error> {
+        if let Some(block) = self.block.take() {
+            self.end(block).await?;
+        }
+        self.settle().await
+    }
+
+    async fn tend_idle_block(&mut self) -> Result<(), Error> {
+        if self.block.is_none() || self.grown_at.is_some_and(|at| at.elapsed() < BLOCK_IDLE_MAX) {
+            return Ok(());
+        }
+        let whole = self.chunk.len() / BYTES_PER_CHECKSUM * BYTES_PER_CHECKSUM;
+        if whole == 0 || self.replication.scheme().is_some() {
+            return self.end_block().await;
+        }
+        let buffered = std::mem::take(&mut self.chunk).into_bytes();
+        self.chunk = Bytes::copy_from_slice(&buffered[whole..]).into();
+        self.send_narrow(buffered.slice(..whole).into()).await
+    }
+
+    fn conclude(&mut self, outcome: Result<(), Error>) -> Result<(), Error> {
         self.busy = false;
         if let Err(error) = &outcome {
             self.failure = Some(error.clone());
@@ -220,7 +313,7 @@ impl KeyWriter {
             true => self.pieces = bytes.into(),
             false => self.pieces.push(bytes),
         }
-        if self.length > SMALL_BLOCK_MAX as u64 {
+        if self.length > (if self.is_narrow { CHUNK_NARROW } else { SMALL_BLOCK_MAX }) as u64 {
             self.streaming = true;
             for piece in std::mem::take(&mut self.pieces).into_pieces() {
                 self.feed(piece).await?;
@@ -229,8 +322,67 @@ impl KeyWriter {
         Ok(())
     }
 
+    async fn feed(&mut self, bytes: Bytes) -> Result<(), Error> {
+        if self.is_narrow { Box::pin(self.feed_narrow(bytes)).await } else { self.feed_wide(bytes).await }
+    }
+
+    /// Cuts bytes into narrow chunks.
+    async fn feed_narrow(&mut self, mut bytes: Bytes) -> Result<(), Error> {
+        let size = self.client.inner.tuning.chunk_size.as_usize().min(CHUNK_NARROW);
+        while !bytes.is_empty() {
+            self.chunk.push(bytes.split_to(bytes.len().min(size - self.chunk.len())));
+            if self.chunk.len() == size {
+                let chunk = std::mem::take(&mut self.chunk);
+                self.send_narrow(chunk).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends or stages a chunk, and returns when its memory is free again.
+    async fn send_narrow(&mut self, chunk: Payload) -> Result<(), Error> {
+        let permit = self.client.inner.write_budgets.narrow(chunk.len()).await?;
+        let Some(scheme) = self.replication.scheme() else {
+            self.send(chunk).await?;
+            if let Some(LargeBlock::Copies(block)) = &mut self.block {
+                block.drain().await;
+            }
+            return Ok(());
+        };
+        let ctx = self.step();
+        self.staging.add(&self.client, &ctx, (self.replication, self.durability), chunk.into_bytes()).await?;
+        drop(permit);
+        if self.staging.length() >= scheme.stripe_size() as u64 {
+            let _permit = self.client.inner.write_budgets.narrow(scheme.stripe_size()).await?;
+            self.unstage().await?;
+            let rest = std::mem::take(&mut self.chunk);
+            if !rest.is_empty() {
+                self.send(rest).await?;
+            }
+            self.end_partial_stripe().await?;
+        }
+        Ok(())
+    }
+
+    /// Reads the staged bytes back and writes them, and then the buffered ones, in chunks of the usual size.
+    async fn unstage(&mut self) -> Result<(), Error> {
+        if self.staging.length() == 0 {
+            return Ok(());
+        }
+        let (staging, buffered) = (std::mem::take(&mut self.staging), std::mem::take(&mut self.chunk));
+        for located in staging.locate(&self.client, &self.step()).await? {
+            for piece in copy::read_whole(&self.client, &self.ctx.request_id, &located).await? {
+                self.feed_wide(piece.bytes).await?;
+            }
+        }
+        for piece in buffered.into_pieces() {
+            self.feed_wide(piece).await?;
+        }
+        Ok(())
+    }
+
     /// Cuts bytes into chunks.
-    async fn feed(&mut self, mut bytes: Bytes) -> Result<(), Error> {
+    async fn feed_wide(&mut self, mut bytes: Bytes) -> Result<(), Error> {
         let size = self.client.inner.tuning.chunk_size.as_usize();
         while !bytes.is_empty() {
             self.chunk.push(bytes.split_to(bytes.len().min(size - self.chunk.len())));
@@ -248,7 +400,10 @@ impl KeyWriter {
         loop {
             let mut block = match self.block.take() {
                 Some(block) => block,
-                None => LargeBlock::open(&self.client, &self.step(), self.replication, self.durability).await?,
+                None => {
+                    self.block_length = 0;
+                    LargeBlock::open(&self.client, &self.step(), self.replication, self.durability).await?
+                }
             };
             let pushed = block.chunk(&chunk, &crcs).await?;
             let full = block.room() < size;
@@ -256,6 +411,8 @@ impl KeyWriter {
                 Pushed::Taken if full => return self.end(block).await,
                 Pushed::Taken => {
                     self.block = Some(block);
+                    self.block_length += chunk.len() as u64;
+                    self.grown_at = Some(Instant::now());
                     let is_over = self.finishing.as_ref().is_some_and(AbortOnDropHandle::is_finished);
                     return if is_over { self.settle().await } else { Ok(()) };
                 }
@@ -304,6 +461,12 @@ impl KeyWriter {
         if self.length == 0 {
             return Ok(written);
         }
+        let mut _permit = None;
+        if self.staging.length() != 0 {
+            // Parity takes about as much memory again.
+            _permit = Some(self.client.inner.write_budgets.narrow(2 * self.staging.length() as usize).await?);
+            Box::pin(self.unstage()).await?;
+        }
         if !self.streaming || self.length <= SMALL_BLOCK_MAX as u64 && self.block.is_none() && self.blocks.is_empty() {
             // A hint may have promised more than came.
             let bytes = match self.streaming {
@@ -336,10 +499,7 @@ impl KeyWriter {
                 self.send(rest).await?;
             }
         }
-        if let Some(block) = self.block.take() {
-            self.end(block).await?;
-        }
-        self.settle().await?;
+        self.end_block().await?;
         Ok(self.written(written))
     }
 

@@ -12,13 +12,16 @@
 
 mod attempts;
 mod block_writer;
+mod budget;
 mod file_writer;
 mod gather;
 mod key_writer;
 mod shard_writer;
 mod small;
+mod staging;
 mod tail;
 
+pub(crate) use budget::WriteBudgets;
 pub use file_writer::{FileWriter, kept_as};
 pub use key_writer::{Hold, KeyWriter, Written};
 

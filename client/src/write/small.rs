@@ -4,7 +4,7 @@ use bytes::Bytes;
 use ozone_common::Error;
 use ozone_common::checksum::{combine_windows, windows};
 use ozone_common::replication::Replication;
-use ozone_proto::common::v1::{Block, Durability, Media};
+use ozone_proto::common::v1::{Block, Durability, Media, Token};
 use ozone_proto::datanode::v1::{PutSmall, request};
 use ozone_rpc::data::Lane;
 
@@ -32,6 +32,17 @@ pub(crate) async fn put(
     durability: Durability,
     payload: Bytes,
 ) -> Result<(Block, GrantHold), Error> {
+    put_with_token(client, ctx, replication, durability, payload).await.map(|(block, hold, _)| (block, hold))
+}
+
+/// Like [`put`], and also returns the token with which the block can be read back.
+pub(super) async fn put_with_token(
+    client: &Client,
+    ctx: &CallContext,
+    replication: Replication,
+    durability: Durability,
+    payload: Bytes,
+) -> Result<(Block, GrantHold, Token), Error> {
     let crcs = windows(&payload);
     let crc32c = combine_windows(&crcs, payload.len() as u64);
     let lane = if payload.len() <= SMALL_LANE_MAX { Lane::Small } else { Lane::Bulk };
@@ -54,7 +65,7 @@ pub(crate) async fn put(
         let gathered = gather(calls.enumerate().collect(), 1, inner.tuning.late_replica.duration(), ctx.deadline).await;
         if gathered.failed.is_empty() {
             let block = Block { id: lease.block.get(), epoch: lease.epoch, length: payload.len() as u64, crc32c };
-            return Ok((block, lease.hold));
+            return Ok((block, lease.hold, lease.token));
         }
         attempts.failed(client, ctx, &lease, gathered.failed).await?;
     }

@@ -5,12 +5,17 @@
 //! [`MERGED_MAX`]. A file has at most seven blocks of each size then, and a byte is written once more for each eightfold growth of its block. (The idea is that of tiered
 //! compaction in log-structured stores.)
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// How many blocks of a size become one of the next.
 const FAN: usize = 8;
 /// LIMIT: bytes of a block that is made of others, and so of what a writer remembers.
 const MERGED_MAX: usize = 1 << 20;
+/// Bytes that a writer remembers without one of its client's permits for long tails.
+const SHORT_MAX: usize = 64 << 10;
 
 struct Block {
     /// How often its bytes were written once more.
@@ -26,6 +31,8 @@ pub(super) struct Tail {
     /// What came since the last sync, while it is little.
     recent: Vec<Bytes>,
     recent_length: usize,
+    /// Held while more than [`SHORT_MAX`] bytes are remembered.
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 /// The blocks whose place the next one takes.
@@ -44,6 +51,25 @@ impl Tail {
         self.recent_length = self.recent_length.saturating_add(bytes.len());
         if self.recent_length <= MERGED_MAX {
             self.recent.push(bytes.clone());
+        }
+    }
+
+    /// Takes a permit if the tail is long, or else forgets its oldest blocks, which then stay as they are.
+    pub fn fit(&mut self, permits: &Arc<Semaphore>) {
+        let mut length = self.blocks.iter().map(|block| block.length).sum::<usize>().saturating_add(self.recent_length);
+        if self.recent_length <= MERGED_MAX && length > SHORT_MAX {
+            self.permit = self.permit.take().or_else(|| permits.clone().try_acquire_owned().ok());
+            if self.permit.is_some() {
+                return;
+            }
+        }
+        self.permit = None;
+        while length > SHORT_MAX && !self.blocks.is_empty() {
+            length -= self.blocks.remove(0).length;
+        }
+        if length > SHORT_MAX {
+            // The next block will count as too large to be merged.
+            (self.recent, self.recent_length) = (Vec::new(), self.recent_length.max(MERGED_MAX + 1));
         }
     }
 
@@ -121,6 +147,25 @@ mod tests {
             assert!(tail.blocks.iter().map(|block| block.length).sum::<usize>() <= MERGED_MAX, "what is remembered");
         }
         (blocks, written)
+    }
+
+    #[test]
+    fn without_a_permit_a_tail_is_short_and_merges_only_what_it_remembers() {
+        let (mut tail, mut blocks, permits) = (Tail::default(), Vec::<Vec<u8>>::new(), Arc::new(Semaphore::new(0)));
+        let mut file = Vec::<u8>::new();
+        for n in 0..2000_usize {
+            let bytes = vec![n as u8; if n % 300 == 299 { 100_000 } else { 700 }];
+            file.extend(&bytes);
+            tail.add(&Bytes::from(bytes.clone()));
+            tail.fit(&permits);
+            let remembered = tail.blocks.iter().flat_map(|block| &block.pieces).chain(&tail.recent);
+            assert!(remembered.map(Bytes::len).sum::<usize>() <= SHORT_MAX);
+            let merge = tail.plan();
+            blocks.truncate(blocks.len() - merge.as_ref().map_or(0, |merge| merge.blocks as usize));
+            blocks.push(merge.as_ref().map_or(bytes, |merge| merge.pieces.concat()));
+            tail.synced(merge);
+        }
+        assert!(blocks.concat() == file && blocks.len() < 200, "{} blocks", blocks.len());
     }
 
     #[test]

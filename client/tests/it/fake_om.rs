@@ -44,6 +44,7 @@ pub struct OmState {
     pub blocks: Vec<Block>,
     pub inline: Option<Bytes>,
     pub read_token_life_ms: u64,
+    pub read_renewals: usize,
     pub shards: u64,
     /// Who asked to open a file.
     pub holders: Vec<String>,
@@ -64,6 +65,7 @@ impl FakeOm {
             grant_life_ms: 600_000,
             generation: 1,
             read_token_life_ms: 60_000,
+            read_renewals: 0,
             shards: 1,
             ..OmState::default()
         };
@@ -109,7 +111,7 @@ impl FakeOm {
                 offset,
                 replicas: container.members.clone(),
                 token: Some(self.token(state.read_token_life_ms)),
-                decoders: 0,
+                ..LocatedBlock::default()
             };
             offset += block.length;
             located
@@ -224,6 +226,22 @@ impl FakeOm {
                     return Err(Error::new(ErrorCode::KeyChanged, "written anew"));
                 }
                 Ok(om_response::Op::KeyFound(self.found_in(request.data_offset, request.data_length)))
+            }
+            om_request::Op::RenewRead(request) => {
+                let mut state = self.state.lock();
+                state.read_renewals += 1;
+                let locate = |leased: LocatedBlock| {
+                    let container = &state.containers[&(leased.block.unwrap().id >> LOCAL_BITS)];
+                    LocatedBlock {
+                        scheme: container.replication.scheme().map(|scheme| scheme.to_string()).unwrap_or_default(),
+                        replicas: container.members.clone(),
+                        token: Some(self.token(state.read_token_life_ms)),
+                        ..leased
+                    }
+                };
+                let blocks = request.blocks.into_iter().filter(|_| request.locate).map(locate).collect();
+                let life_ms = state.read_token_life_ms;
+                Ok(om_response::Op::ReadRenewed(ozone_proto::om::v1::ReadRenewed { life_ms, blocks }))
             }
             om_request::Op::OpenFile(request) => {
                 self.state.lock().holders.push(request.holder);

@@ -7,4 +7,5 @@ mod fake_om;
 mod files;
 mod read;
 mod shards;
+mod slow;
 mod write;

@@ -14,6 +14,8 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use ozone_common::{Error, ErrorCode};
+use ozone_rpc::pacing::{Paced, Pacing};
+use ozone_rpc::stall::StallLimit;
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -21,7 +23,9 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::read::Download;
 pub(crate) use self::standby::Holdings;
+use crate::config::MESSAGE_TIMEOUT_MAX;
 use crate::gateway::Gateway;
 use crate::hadoop::{BaseHeader, BlockOpResponse};
 use crate::ticket::Ticket;
@@ -46,11 +50,14 @@ const REQUEST_MAX: usize = 64 << 10;
 const IDLE: Duration = Duration::from_secs(30);
 /// How long the writer of a block may say nothing; clients send heartbeats every 30 s.
 const SILENCE: Duration = Duration::from_secs(300);
+/// How long a block that is under way may take to end when the gateway stops.
+const DRAIN: Duration = Duration::from_secs(60);
 
 /// A connection.
 struct Wire {
     read: BufReader<OwnedReadHalf>,
-    write: OwnedWriteHalf,
+    write: Paced<StallLimit<OwnedWriteHalf>>,
+    pacing: Arc<Pacing>,
     /// How long the client may take to finish a message, or to take one.
     stall: Duration,
 }
@@ -66,7 +73,18 @@ enum Next {
 
 /// Serves one connection until the client or the gateway ends it.
 pub(crate) async fn serve(stream: TcpStream, gateway: Arc<Gateway>, shutdown: CancellationToken) -> io::Result<()> {
-    let mut wire = Wire::new(stream, gateway.config.stall_timeout.duration())?;
+    let wire = Wire::new(stream, gateway.config.stall_timeout.duration())?;
+    let drained = async {
+        shutdown.cancelled().await;
+        tokio::time::sleep(DRAIN).await;
+    };
+    tokio::select! {
+        ended = wire.pacing.clone().scope(Box::pin(serve_operations(wire, &gateway, &shutdown))) => ended,
+        () = drained => Err(io::Error::new(io::ErrorKind::TimedOut, "a block did not end while the gateway was stopping")),
+    }
+}
+
+async fn serve_operations(mut wire: Wire, gateway: &Gateway, shutdown: &CancellationToken) -> io::Result<()> {
     loop {
         // A block that is under way is not cut off; whoever idles is.
         let mut head = [0; 3];
@@ -81,17 +99,17 @@ pub(crate) async fn serve(stream: TcpStream, gateway: Arc<Gateway>, shutdown: Ca
         let next = match operation {
             READ_BLOCK => {
                 let request = wire.operation().await?;
-                read::read_block(&mut wire, &gateway, request).await?
+                read::read_block(&mut wire, gateway, request).await?
             }
             WRITE_BLOCK => {
                 let request = wire.operation().await?;
-                write::write_block(&mut wire, &gateway, request).await?
+                write::write_block(&mut wire, gateway, request).await?
             }
             BLOCK_CHECKSUM => {
                 let request = wire.operation().await?;
-                read::checksum(&mut wire, &gateway, request).await?
+                read::checksum(&mut wire, gateway, request).await?
             }
-            STAND_BY => return shutdown.run_until_cancelled(stand_by(wire, &gateway)).await.unwrap_or(Ok(())),
+            STAND_BY => return shutdown.run_until_cancelled(stand_by(wire, gateway)).await.unwrap_or(Ok(())),
             other => {
                 let text = format!("operation {other} is not served");
                 wire.refuse(&Error::new(ErrorCode::NotSupported, text)).await?;
@@ -137,12 +155,14 @@ impl Wire {
     fn new(stream: TcpStream, stall: Duration) -> io::Result<Self> {
         ozone_rpc::socket::tune(&stream)?;
         let (read, write) = stream.into_split();
-        Ok(Self { read: BufReader::new(read), write, stall })
+        let pacing = Pacing::new();
+        let write = Paced::new(StallLimit::of_socket(write, stall, pacing.clone()), pacing.clone());
+        Ok(Self { read: BufReader::new(read), write, pacing, stall })
     }
 
-    /// What an operation is asked with, or ends with.
+    /// Reads a message that the peer must send without delay.
     async fn request<M: Message + Default>(&mut self) -> io::Result<M> {
-        match timeout(self.stall, read_message(&mut self.read)).await {
+        match timeout(self.stall.min(MESSAGE_TIMEOUT_MAX), read_message(&mut self.read)).await {
             Ok(read) => read,
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the client sends only a part of a request")),
         }
@@ -166,10 +186,8 @@ impl Wire {
     }
 
     async fn send(&mut self, mut bytes: impl Buf) -> io::Result<()> {
-        match timeout(self.stall, self.write.write_all_buf(&mut bytes)).await {
-            Ok(sent) => sent,
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the client takes no bytes")),
-        }
+        self.write.write_all_buf(&mut bytes).await?;
+        self.write.flush().await
     }
 
     /// Says why an operation cannot be.

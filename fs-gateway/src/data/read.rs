@@ -2,69 +2,134 @@
 
 use std::io;
 use std::ops::Range;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::ready;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use ozone_client::KeyReader;
+use ozone_client::flow::Flow;
 use ozone_client::fs::checksum::{BYTES_PER_CRC, BlockChecksum};
-use ozone_client::memory::Reservation;
 use ozone_client::proto::om::v1::{KeyFound, LookupKey};
-use ozone_client::read::is_fresh;
+use ozone_client::read::{ReadLease, is_fresh};
+use ozone_client::{CallContext, KeyReader};
 use ozone_common::{Error, ErrorCode};
+use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::time::timeout;
 
 use super::packet::{self, CHECKSUM, CRC32C};
-use super::{Next, SUCCESS, Wire};
-use crate::gateway::{Gateway, STREAM};
+use super::{Next, SUCCESS, Wire, read_message};
+use crate::gateway::{Gateway, Named, STREAM};
 use crate::hadoop::{
     BaseHeader, BlockChecksumOptions, BlockOpResponse, ClientReadStatus, OpBlockChecksum, OpBlockChecksumResponse,
     OpReadBlock, PacketHeader, ReadOpChecksumInfo,
 };
+use crate::ticket::Ticket;
 
 /// Bytes of data in a packet at most. Clients hold one at a time.
 const PACKET: usize = 256 << 10;
 /// `block_checksum_type`: one CRC of all bytes.
 const COMPOSITE_CRC: u32 = 2;
+/// LIMIT: bytes ahead of a sequential reader that stay readable if the file is overwritten or deleted.
+const LEASED_MAX: u64 = 32 << 30;
+/// A read of more than this, up to the end of its block, is taken for a sequential one.
+const SEQUENTIAL_MIN: u64 = 256 << 10;
+/// How long the rest of a file stays leased after a client has read a block to its end.
+const NEXT_BLOCK_WITHIN: Duration = Duration::from_secs(10);
 
-/// Begins to read a range of a block.
+/// The rest of a file that clients read block after block, each with a request of its own.
+pub(crate) struct Download {
+    found: Arc<KeyFound>,
+    lease: Arc<ReadLease>,
+    range: Range<u64>,
+}
+
+/// Begins to read a range of a block. Also returns the download that must be kept for the blocks after this one.
 async fn open(
     gateway: &Gateway,
     header: &BaseHeader,
     range: Option<Range<u64>>,
-) -> Result<(KeyReader, Reservation), Error> {
+) -> Result<(KeyReader, Option<Arc<Download>>), Error> {
     let ticket = gateway.ticket(header)?;
     let range = range.unwrap_or(0..ticket.length);
     if ticket.lease != 0 || range.start > range.end || range.end > ticket.length {
         return Err(Error::invalid(format!("bytes {range:?} of a block of {}", ticket.length)));
     }
+    let is_sequential = range.end == ticket.length && range.end - range.start > SEQUENTIAL_MIN;
     let range = ticket.start + range.start..ticket.start + range.end;
-    let memory = gateway.memory.reserve(STREAM.min(range.end - range.start)).await?;
-    let (ctx, address) = (gateway.context(&ticket.user), ticket.address());
+    let (client, ctx, address) = (gateway.fs.client(), gateway.context(&ticket.user), ticket.address());
     let name = (ticket.user.clone(), ticket.volume.clone(), ticket.bucket.clone(), ticket.path.clone(), ticket.content);
-    if let Some(found) = gateway.located(&name)
-        && covers(&found, &range)
+    let running = gateway.downloads.get(&name).and_then(|download| download.upgrade());
+    let download = match running.filter(|running| running.range.start <= range.start && range.end <= running.range.end)
+    {
+        Some(download) => download,
+        None => {
+            // The rest of the block, or of the file, will be asked for next.
+            let ahead = if is_sequential { range.end + LEASED_MAX } else { range.end };
+            let found = locate(gateway, &ctx, &ticket, &name, range.start..ahead).await?;
+            let leased = range.start..ahead.min(length_of(&found));
+            if leased.end <= range.end {
+                return Ok((client.reader(&ctx, &address, &found, range)?, None));
+            }
+            let download = Arc::new(Download { lease: client.lease(&found, leased.clone()), found, range: leased });
+            gateway.downloads.put(name, Arc::downgrade(&download));
+            download
+        }
+    };
+    let goes_on = is_sequential && range.end < download.range.end;
+    let reader = client.leased_reader(&ctx, &address, &download.found, range, download.lease.clone())?;
+    Ok((reader, goes_on.then_some(download)))
+}
+
+/// Finds the blocks of `range`, which may reach beyond the file, and those of the rest of the ticket's block.
+async fn locate(
+    gateway: &Gateway,
+    ctx: &CallContext,
+    ticket: &Ticket,
+    name: &Named,
+    range: Range<u64>,
+) -> Result<Arc<KeyFound>, Error> {
+    let block_end = ticket.start + ticket.length;
+    if let Some(found) = gateway.located(name)
+        && covers(&found, &(range.start..range.end.min(length_of(&found).max(block_end))))
         && is_fresh(&found, gateway.env.clock.now_ms())
     {
-        return Ok((gateway.fs.client().reader(&ctx, &address, &found, range)?, memory));
+        return Ok(found);
     }
     let request = LookupKey {
-        bucket: Some(address.clone()),
+        bucket: Some(ticket.address()),
         key: ticket.path.clone(),
         want_data: true,
         content: ticket.content,
         data_offset: range.start,
-        // The rest of the block will be asked for next.
-        data_length: ticket.start + ticket.length - range.start,
+        data_length: range.end.max(block_end) - range.start,
         ..LookupKey::default()
     };
-    let found = Arc::new(match gateway.fs.client().lookup_key(&ctx, request.clone()).await {
+    let found = Arc::new(match gateway.fs.client().lookup_key(ctx, request.clone()).await {
         Err(error) if error.code == ErrorCode::KeyChanged => {
-            let key = gateway.renames.follow(&address, ticket.path.clone(), ticket.issued_ms());
-            gateway.fs.client().lookup_key(&ctx, LookupKey { key, ..request }).await?
+            let key = gateway.renames.follow(&ticket.address(), ticket.path.clone(), ticket.issued_ms());
+            gateway.fs.client().lookup_key(ctx, LookupKey { key, ..request }).await?
         }
         found => found?,
     });
-    gateway.remember(name, found.clone());
-    Ok((gateway.fs.client().reader(&ctx, &address, &found, range)?, memory))
+    gateway.remember(name.clone(), found.clone());
+    Ok(found)
+}
+
+fn length_of(found: &KeyFound) -> u64 {
+    found.info.as_ref().map_or(0, |info| info.length)
+}
+
+/// Waits until the client has taken the last packet, and keeps the reader within the flow's window meanwhile.
+async fn wait_for_client(wire: &mut Wire, flow: &mut Flow, reader: &mut KeyReader) -> io::Result<()> {
+    std::future::poll_fn(|cx| {
+        let flushed = Pin::new(&mut wire.write).poll_flush(cx)?;
+        let writable = flow.poll_send(cx);
+        reader.set_window(flow.window());
+        ready!(flushed);
+        writable.map(Ok)
+    })
+    .await
 }
 
 /// Whether it says where the bytes of a range are.
@@ -78,7 +143,11 @@ fn covers(found: &KeyFound, range: &Range<u64>) -> bool {
 pub(super) async fn read_block(wire: &mut Wire, gateway: &Gateway, request: OpReadBlock) -> io::Result<Next> {
     let OpReadBlock { header, offset, len, .. } = request;
     let block = header.base_header;
-    let (mut reader, mut memory) = match open(gateway, &block, Some(offset..offset.saturating_add(len))).await {
+    let opening = async {
+        let flow = gateway.memory.flow(STREAM.min(len)).await?;
+        Ok((flow, open(gateway, &block, Some(offset..offset.saturating_add(len))).await?))
+    };
+    let (mut flow, (mut reader, mut download)) = match opening.await {
         Ok(opened) => opened,
         Err(error) => {
             wire.refuse(&error).await?;
@@ -99,13 +168,13 @@ pub(super) async fn read_block(wire: &mut Wire, gateway: &Gateway, request: OpRe
     let mut before = Bytes::from(prost::Message::encode_length_delimited_to_vec(&answer));
     let mut opened_at = offset;
     loop {
+        wait_for_client(wire, &mut flow, &mut reader).await?;
         let (mut piece, crcs) = match reader.next_summed().await {
             Ok(Some(piece)) => piece,
             Ok(None) => break,
             // Its tokens ended under way, and the file may have another path by now.
             Err(error) if error.code == ErrorCode::KeyChanged && at > opened_at => {
-                drop(memory);
-                (reader, memory) = open(gateway, &block, Some(at..offset + len)).await.map_err(io::Error::other)?;
+                (reader, download) = open(gateway, &block, Some(at..offset + len)).await.map_err(io::Error::other)?;
                 opened_at = at;
                 continue;
             }
@@ -115,27 +184,32 @@ pub(super) async fn read_block(wire: &mut Wire, gateway: &Gateway, request: OpRe
                 return Ok(Next::Ends);
             }
         };
+        flow.sent(piece.len());
         for crcs in crcs.chunks(PACKET / CHECKSUM.bytes_per_checksum as usize) {
             let data = piece.split_to(piece.len().min(PACKET));
             let packet = packet::of_summed(header(at, seqno, false), data.clone(), crcs);
             (at, seqno) = (at + data.len() as u64, seqno + 1);
-            let unsent = std::mem::take(&mut before).chain(packet);
+            let mut unsent = std::mem::take(&mut before).chain(packet);
             match at == offset + len {
-                true => wire.send(unsent.chain(end(at, seqno))).await?,
-                false => wire.send(unsent).await?,
+                true => wire.write.write_all_buf(&mut unsent.chain(end(at, seqno))).await?,
+                false => wire.write.write_all_buf(&mut unsent).await?,
             }
         }
     }
     // The client may take its time to say what it made of the bytes.
-    drop((reader, memory));
+    drop((reader, flow));
     if len == 0 {
         wire.send(before.chain(end(at, seqno))).await?;
     }
     // One that has read enough closes the connection instead.
-    match wire.request::<ClientReadStatus>().await {
-        Ok(_) => Ok(Next::Goes),
-        Err(_) => Ok(Next::Ends),
+    let status = timeout(wire.stall, read_message::<ClientReadStatus>(&mut wire.read)).await;
+    if let Some(download) = download {
+        tokio::spawn(async move {
+            tokio::time::sleep(NEXT_BLOCK_WITHIN).await;
+            drop(download);
+        });
     }
+    Ok(if matches!(status, Ok(Ok(_))) { Next::Goes } else { Next::Ends })
 }
 
 /// Computes a block's checksum.
@@ -144,7 +218,8 @@ pub(super) async fn checksum(wire: &mut Wire, gateway: &Gateway, request: OpBloc
     let summed = async {
         // Of a file's beginning clients ask for less than the last block.
         let length = header.block.num_bytes();
-        let (mut reader, _memory) = open(gateway, &header, (length > 0).then_some(0..length)).await?;
+        let _memory = gateway.memory.reserve(if length > 0 { STREAM.min(length) } else { STREAM }).await?;
+        let (mut reader, _) = open(gateway, &header, (length > 0).then_some(0..length)).await?;
         let mut sum = BlockChecksum::default();
         while let Some(bytes) = reader.next().await? {
             sum.update(&bytes);

@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use ozone_client::FileWriter;
-use ozone_client::memory::{Memory, Reservation};
+use ozone_client::flow::Flow;
+use ozone_client::memory::Memory;
 use ozone_client::write::kept_as;
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
@@ -31,8 +32,8 @@ const HEARTBEAT: i64 = -1;
 const UNKNOWN: i64 = -2;
 /// Bytes of a block that need no room of their own.
 const LITTLE: u64 = 256 << 10;
-/// How long a stream waits for room in the memory; it can do without.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// How long a stream waits to be admitted as a transfer; it can do without.
+const PATIENCE: Duration = Duration::from_secs(2);
 
 /// A block under way.
 struct Block {
@@ -43,14 +44,15 @@ struct Block {
     received: u64,
     /// and those since the last sync.
     unsynced: u64,
-    /// Room for a stream, once it is clear that there is one, until the next sync: a log that is synced record by record needs little.
-    memory: Option<Reservation>,
+    /// The memory of a stream, once it is clear that there is one, until the client flushes: a log that is synced record
+    /// by record needs little.
+    flow: Option<Flow>,
     standby: Option<Standby>,
 }
 
-/// Room for a stream, where others give some back soon.
-async fn room(memory: &Memory) -> Option<Reservation> {
-    timeout(PATIENCE, memory.reserve(STREAM)).await.ok()?.ok()
+/// Opens the transfer of a stream, unless too many are open.
+async fn open_flow(memory: &Memory) -> Option<Flow> {
+    timeout(PATIENCE, memory.flow(STREAM)).await.ok()?.ok()
 }
 
 /// The block that packets will come for; `None` where none will.
@@ -159,7 +161,8 @@ async fn take_packets(
     due: &mut Due,
 ) -> io::Result<bool> {
     loop {
-        let packet = timeout(SILENCE, packet::read(&mut wire.read, &gateway.memory, wire.stall)).await??;
+        let next = timeout(SILENCE.max(wire.stall), packet::read(&mut wire.read, &gateway.memory, wire.stall));
+        let packet = block.wait(next).await???;
         let header = packet.header;
         if header.seqno == HEARTBEAT {
             wire.acknowledge([HEARTBEAT], SUCCESS).await?;
@@ -178,8 +181,10 @@ async fn take_packets(
         }
         let Some(patience) = due.patience() else { continue };
         let is_full = block.received >= block.size;
-        if header.sync_block() || is_full || due.are_many() || wire.is_silent_for(patience).await {
+        if header.sync_block() || is_full || due.are_many() || block.wait(wire.is_silent_for(patience)).await? {
             block.sync().await.map_err(io::Error::other)?;
+            // A narrow stream keeps its flow, which remembers that it is slow.
+            block.flow.take_if(|flow| !flow.is_narrow());
             wire.acknowledge(due.take(), SUCCESS).await?;
         }
     }
@@ -195,7 +200,7 @@ impl Block {
         let bucket = kept_as(gateway.fs.bucket(&ctx, &ticket.address()).await?, file.kept);
         let mut writer = gateway.fs.client().leased_writer(&ctx, bucket, ticket.lease, file.length);
         writer.set_epoch(ticket.epoch());
-        Ok(Self { writer, size: file.block_size, received, unsynced: 0, memory: None, standby: None })
+        Ok(Self { writer, size: file.block_size, received, unsynced: 0, flow: None, standby: None })
     }
 
     /// Takes bytes from `offset` on, but for those that it has: after a flush a client sends the last stretch of up to a checksum's bytes again, and after a recovery all that was not answered.
@@ -214,16 +219,29 @@ impl Block {
         }
         self.received += new.len() as u64;
         self.unsynced += new.len() as u64;
-        self.writer.write(new).await?;
-        if self.memory.is_none() && self.unsynced > LITTLE {
-            self.memory = room(&gateway.memory).await;
+        if let Some(flow) = &mut self.flow {
+            flow.received(new.len());
         }
-        let most = match (&self.memory, &self.standby) {
+        self.writer.write(new).await?;
+        if self.flow.is_none() && self.unsynced > LITTLE {
+            self.flow = open_flow(&gateway.memory).await;
+        }
+        let most = match (&self.flow, &self.standby) {
             (None, _) => LITTLE,
+            // Slow streams must not fill the standby's memory. Each sync adds a block, so long files sync less often.
+            (Some(flow), Some(_)) if flow.is_narrow() => (self.writer.length() >> 10).clamp(LITTLE, HELD_MAX),
             (Some(_), Some(_)) => HELD_MAX,
             (Some(_), None) => u64::MAX,
         };
         if self.unsynced > most { self.sync().await } else { Ok(()) }
+    }
+
+    /// Waits for the client, and keeps the writer within the flow's window meanwhile.
+    async fn wait<T>(&mut self, next: impl Future<Output = T>) -> io::Result<T> {
+        match &mut self.flow {
+            Some(flow) => flow.receive_for(&mut self.writer, next).await.map_err(io::Error::other),
+            None => Ok(next.await),
+        }
     }
 
     /// Before bytes are answered that are not durable. Where the standby fails the block goes on without, as a pipeline of HDFS does.
@@ -239,7 +257,7 @@ impl Block {
 
     async fn sync(&mut self) -> Result<(), Error> {
         self.writer.sync().await?;
-        (self.unsynced, self.memory) = (0, None);
+        self.unsynced = 0;
         if let Some(standby) = &mut self.standby {
             standby.release().await;
         }
@@ -290,11 +308,11 @@ mod tests {
     #[tokio::test]
     async fn a_block_goes_on_without_room_for_a_stream() {
         for wait in [Duration::from_millis(1), 2 * PATIENCE] {
-            let memory = Memory::new(ByteSize::mib(1), wait, metrics::Counter::noop());
-            let all = memory.reserve(u64::MAX).await.unwrap();
-            assert!(room(&memory).await.is_none());
-            drop(all);
-            assert!(room(&memory).await.is_some());
+            let memory = Memory::new(ByteSize::kib(64), wait, metrics::Counter::noop());
+            let only = open_flow(&memory).await.unwrap();
+            assert!(only.is_narrow() && open_flow(&memory).await.is_none());
+            drop(only);
+            assert!(open_flow(&memory).await.is_some());
         }
     }
 

@@ -99,7 +99,7 @@ async fn converse(
     let ends = Ends::of(&stream)?;
     let (read, write) = stream.into_split();
     let (answers, waiting) = mpsc::channel(CALLS_MAX);
-    let stall = gateway.config.stall_timeout.duration();
+    let stall = gateway.config.message_timeout();
     let writing = send(write, waiting, stall);
     let reading = async {
         let calls = receive(BufReader::new(read), ends, gateway, fs, answers);
@@ -147,7 +147,7 @@ async fn receive(
         // One who is gone needs no answer.
         answers.send(frame::write(&header, &[])).await.ok();
     };
-    let stall = gateway.config.stall_timeout.duration();
+    let stall = gateway.config.message_timeout();
     let mut head = [0; 7];
     match timeout(stall, stream.read_exact(&mut head)).await {
         Ok(Ok(_)) => {}

@@ -14,7 +14,7 @@ use crate::recent::Recent;
 /// How long after the first request the second is waited for; it may never come.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// LIMIT: files remembered.
-const FILES_MAX: usize = 1024;
+const FILES_MAX: usize = 16_384;
 
 /// User and path.
 type Name = (Arc<str>, String);

@@ -1,17 +1,17 @@
 //! Bytes of files, in both directions.
 
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use ozone_client::flow::Flow;
 use ozone_client::fs::Creation;
 use ozone_client::fs::checksum::FileChecksum;
 use ozone_client::fs::status::FileStatus;
-use ozone_client::memory::Reservation;
 use ozone_client::{FileWriter, KeyReader};
 use ozone_common::Error;
 use serde_json::json;
@@ -26,17 +26,20 @@ use crate::gateway::STREAM;
 const SILENCE: Duration = Duration::from_secs(20 * 60);
 
 /// The rest of a file on its way to a client.
-pub(crate) struct FileBody(Option<KeyReader>, #[expect(dead_code, reason = "held, never used")] Reservation);
+pub(crate) struct FileBody(Option<KeyReader>, Box<Flow>);
 
 impl Body for FileBody {
     type Data = Bytes;
     type Error = Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
-        match &mut self.0 {
-            Some(reader) => reader.poll_next(cx).map(|next| next.transpose().map(|next| next.map(Frame::data))),
-            None => Poll::Ready(None),
-        }
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+        let Self(Some(reader), flow) = self.get_mut() else { return Poll::Ready(None) };
+        let writable = flow.poll_send(cx);
+        reader.set_window(flow.window());
+        ready!(writable);
+        let Some(bytes) = ready!(reader.poll_next(cx))? else { return Poll::Ready(None) };
+        flow.sent(bytes.len());
+        Poll::Ready(Some(Ok(Frame::data(bytes))))
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -58,6 +61,11 @@ impl Asked {
         Ok((status, reader))
     }
 
+    /// Opens the transfer of the request's body.
+    async fn upload_flow(&self) -> Answer<Flow> {
+        Ok(self.call.gateway.memory.flow(STREAM.min(self.body.size_hint().exact().unwrap_or(STREAM))).await?)
+    }
+
     /// Where a client is to ask again, with `more` in the address.
     fn sent_to(&self, more: &str) -> Answer<Reply> {
         let url = without_noredirect(&self.url);
@@ -74,9 +82,9 @@ pub(super) async fn open(asked: Asked) -> Answer<Reply> {
         return asked.sent_to("");
     }
     let offset = asked.parameters.value("offset")?.unwrap_or(0);
-    let memory = asked.call.gateway.memory.reserve(STREAM).await?;
     let (_, reader) = asked.reader(offset, asked.parameters.value("length")?).await?;
-    Ok(Reply::Bytes(FileBody(reader, memory)))
+    let flow = asked.call.gateway.memory.flow(STREAM.min(reader.as_ref().map_or(0, KeyReader::remaining))).await?;
+    Ok(Reply::Bytes(FileBody(reader, Box::new(flow))))
 }
 
 /// The next bytes that a client brings.
@@ -109,10 +117,10 @@ pub(super) async fn create(asked: Asked) -> Answer<Reply> {
     };
     let place = asked.call.place_to("create", &asked.path).await?;
     // ORDER: before the file that is there is gone.
-    let memory = asked.call.gateway.memory.reserve(STREAM).await?;
+    let flow = asked.upload_flow().await?;
     let writer = asked.call.fs.create(&asked.call.ctx, &place, creation).await;
     asked.call.gateway.announced.end(&name);
-    pour(writer.map_err(|error| Fault::at(error, &asked.path))?, asked.body, memory).await?;
+    pour(writer.map_err(|error| Fault::at(error, &asked.path))?, asked.body, flow).await?;
     Ok(Reply::Created)
 }
 
@@ -121,15 +129,16 @@ pub(super) async fn append(asked: Asked) -> Answer<Reply> {
         return asked.sent_to("&data=true");
     }
     let place = asked.call.place_to("append to", &asked.path).await?;
-    let memory = asked.call.gateway.memory.reserve(STREAM).await?;
+    let flow = asked.upload_flow().await?;
     let writer = asked.call.fs.append(&asked.call.ctx, &place).await;
-    pour(writer.map_err(|error| Fault::at(error, &asked.path))?, asked.body, memory).await?;
+    pour(writer.map_err(|error| Fault::at(error, &asked.path))?, asked.body, flow).await?;
     Ok(Reply::Empty)
 }
 
 /// Writes what the client brings, and closes the file.
-async fn pour(mut writer: FileWriter, mut body: Incoming, _memory: Reservation) -> Answer<()> {
-    while let Some(bytes) = next(&mut body).await? {
+async fn pour(mut writer: FileWriter, mut body: Incoming, mut flow: Flow) -> Answer<()> {
+    while let Some(bytes) = flow.receive_for(&mut writer, next(&mut body)).await?? {
+        flow.received(bytes.len());
         writer.write(bytes).await?;
     }
     Ok(writer.close().await?)

@@ -26,6 +26,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use ozone_common::Error;
+use ozone_rpc::pacing::{Paced, Pacing};
 use ozone_rpc::stall::StallLimit;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
@@ -52,6 +53,8 @@ const OCTETS: &str = "application/octet-stream";
 const IDLE: Duration = Duration::from_secs(60);
 /// How long what is under way may take to end when the gateway stops.
 const DRAIN: Duration = Duration::from_secs(10);
+/// Most bytes of a request's head, of one read of a body, and of the response bytes that hyper queues.
+const BUFFER_MAX: usize = 256 << 10;
 
 type Body = UnsyncBoxBody<Bytes, Error>;
 
@@ -82,7 +85,9 @@ pub(crate) async fn serve(stream: TcpStream, gateway: Arc<Gateway>, shutdown: Ca
     ozone_rpc::socket::tune(&stream)?;
     let ends = Ends::of(&stream)?;
     let (read, write) = stream.into_split();
-    let stream = tokio::io::join(read, StallLimit::new(write, gateway.config.stall_timeout.duration()));
+    let pacing = Pacing::new();
+    let write = StallLimit::of_socket(write, gateway.config.stall_timeout.duration(), pacing.clone());
+    let stream = Paced::new(tokio::io::join(read, write), pacing.clone());
     let service = service_fn(move |request| {
         let gateway = gateway.clone();
         async move { Ok::<_, Infallible>(answer(gateway, ends, request).await) }
@@ -90,14 +95,15 @@ pub(crate) async fn serve(stream: TcpStream, gateway: Arc<Gateway>, shutdown: Ca
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(IDLE)
+        .max_buf_size(BUFFER_MAX)
         .serve_connection(TokioIo::new(stream), service);
     let mut connection = std::pin::pin!(connection);
     tokio::select! {
-        ended = connection.as_mut() => return ended.map_err(io::Error::other),
+        ended = pacing.clone().scope(connection.as_mut()) => return ended.map_err(io::Error::other),
         () = shutdown.cancelled() => {}
     }
     connection.as_mut().graceful_shutdown();
-    match tokio::time::timeout(DRAIN, connection).await {
+    match tokio::time::timeout(DRAIN, pacing.scope(connection)).await {
         Ok(ended) => ended.map_err(io::Error::other),
         Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "a request does not end in time")),
     }

@@ -114,7 +114,7 @@ fn bad_input_is_answered_with_an_exception() {
     }
     a_web_page_is_refused(&cluster);
     a_stale_inode_leads_to_no_other_file(&cluster);
-    copies_need_memory(&cluster);
+    a_copy_gets_the_memory_of_a_stalled_upload(&cluster);
     answers_that_nobody_reads_need_memory(&cluster);
     let answer = ask(address, &call("getFileInfo", field(1, b"/")));
     assert!(!answer.contains("Exception"), "{answer:?}");
@@ -147,22 +147,18 @@ fn a_stale_inode_leads_to_no_other_file(cluster: &Cluster) {
     http("PUT", &format!("/other?op=RENAME&destination={inode}&renameoptions=OVERWRITE"), &missing);
 }
 
-fn copies_need_memory(cluster: &Cluster) {
-    let headers = "Expect: 100-continue\r\nContent-Length: 1\r\n";
-    let mut upload = begin_http(cluster, "PUT", "/slow?op=CREATE&data=true", headers);
-    // Once it is asked for its bytes, it has half of the memory.
+fn a_copy_gets_the_memory_of_a_stalled_upload(cluster: &Cluster) {
+    const LENGTH: usize = 8 << 20;
+    let headers = format!("Expect: 100-continue\r\nContent-Length: {LENGTH}\r\n");
+    let mut upload = begin_http(cluster, "PUT", "/slow?op=CREATE&data=true", &headers);
+    // Once it is asked for its bytes, it has half of the memory, but only until it stalls.
     let mut status = [0; 12];
     upload.read_exact(&mut status).unwrap();
     assert_eq!(&status, b"HTTP/1.1 100");
-    let copies = ["/file?op=TRUNCATE&newlength=0", "/file?op=CONCAT&sources=/slow"];
-    for copy in copies.map(|target| begin_http(cluster, "POST", target, "")) {
-        expect_http(copy, "too many bytes are on their way");
-    }
-    upload.write_all(b"x").unwrap();
+    expect_http(begin_http(cluster, "POST", "/file?op=TRUNCATE&newlength=0", ""), "200 OK");
+    upload.write_all(&vec![0; LENGTH]).unwrap();
     expect_http(upload, "201 Created");
-    for target in copies {
-        expect_http(begin_http(cluster, "POST", target, ""), "200 OK");
-    }
+    expect_http(begin_http(cluster, "POST", "/file?op=CONCAT&sources=/slow", ""), "200 OK");
 }
 
 fn answers_that_nobody_reads_need_memory(cluster: &Cluster) {

@@ -24,7 +24,7 @@ use super::secret_cache::Secret;
 use crate::error::{S3Code, S3Error, S3Result};
 
 /// LIMIT: sessions remembered, so that their tokens are not opened anew for each request.
-const SESSIONS_MAX: usize = 1024;
+const SESSIONS_MAX: usize = 8192;
 /// LIMIT: characters of a token. The largest ones are made with a policy and groups of somebody federated.
 const TOKEN_MAX: usize = 8 << 10;
 const SALT: usize = 16;

@@ -134,6 +134,8 @@ pub(crate) struct Digester {
     /// Small pieces are copied together: a body may come byte by byte.
     batch: Payload,
     length: u64,
+    /// Bytes are hashed as they come, so that none are held.
+    is_inline: bool,
 }
 
 impl Digester {
@@ -146,6 +148,7 @@ impl Digester {
             others: Part::Here(Others::new(wanted)),
             batch: Payload::default(),
             length: 0,
+            is_inline: false,
         }
     }
 
@@ -163,13 +166,31 @@ impl Digester {
         Ok(())
     }
 
+    /// Switches between hashing bytes as they come, which suits slow bodies, and hashing them in batches.
+    ///
+    /// cancel-safe.
+    ///
+    /// # Errors
+    /// As [`Digester::ready`].
+    pub async fn set_inline(&mut self, is_inline: bool) -> Result<(), Error> {
+        if is_inline && !self.is_inline {
+            self.join().await?;
+            if !self.batch.is_empty() {
+                self.hand_over();
+                self.join().await?;
+            }
+        }
+        self.is_inline = is_inline;
+        Ok(())
+    }
+
     /// Takes the next bytes.
     pub fn push(&mut self, bytes: &Bytes) {
         self.length += bytes.len() as u64;
         if self.wanted == Wanted::default() {
             return;
         }
-        if self.length <= INLINE_MAX as u64 {
+        if self.length <= INLINE_MAX as u64 || self.is_inline {
             return self.update(bytes);
         }
         self.batch.push(bytes.clone());

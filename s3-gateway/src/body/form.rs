@@ -179,6 +179,11 @@ async fn more(body: &mut Body, held: &mut BytesMut, taken: usize) -> S3Result<()
 }
 
 impl FormFile {
+    /// See [`Body::allow_any_rate`].
+    pub fn allow_any_rate(&mut self) {
+        self.body.allow_any_rate();
+    }
+
     /// The next bytes; `None` once the file and the form are at their end.
     ///
     /// # Errors

@@ -47,8 +47,11 @@ enum Source {
     Pieces(std::collections::VecDeque<Bytes>),
 }
 
-/// LIMIT: bytes a second. A body that comes more slowly is waited for no longer than one of which nothing comes.
+/// LIMIT: bytes a second of a document or a form's fields, which hold memory and may not be authenticated yet. One
+/// that comes more slowly is waited for no longer than one of which nothing comes. An object's bytes have no minimum.
 const RATE_MIN: u64 = 1 << 10;
+/// LIMIT: silence in such a body, if `s3.body_timeout` is longer.
+const DOCUMENT_SILENCE_MAX: Duration = Duration::from_secs(60);
 
 // LIMIT: bytes and time that a body which nobody wants may take.
 const DRAIN_MAX: usize = 64 << 20;
@@ -86,6 +89,9 @@ pub(crate) struct Arriving {
     came: u64,
     /// How long they were waited for, in all.
     waited: Duration,
+    /// Since when the next bytes are being waited for. It outlives a cancelled wait.
+    waiting_since: Option<Instant>,
+    has_minimum_rate: bool,
 }
 
 impl Arriving {
@@ -93,17 +99,20 @@ impl Arriving {
     pub fn new(incoming: Incoming, headers: &HeaderMap, drain: Drain) -> Self {
         let incoming = Some(incoming).filter(|incoming| !incoming.is_end_stream());
         let coming = !headers.contains_key(header::EXPECT);
-        Self { incoming, drain, coming, came: 0, waited: Duration::ZERO }
+        Self { incoming, drain, coming, came: 0, waited: Duration::ZERO, waiting_since: None, has_minimum_rate: true }
     }
 
     async fn receive(&mut self, patience: Duration) -> S3Result<Option<Bytes>> {
         let Some(incoming) = &mut self.incoming else { return Ok(None) };
         self.coming = true;
         // Each byte makes room for some silence after it, but not for as much as before it: a request keeps its place while its body comes.
+        let patience = if self.has_minimum_rate { patience.min(DOCUMENT_SILENCE_MAX) } else { patience };
         let earned = patience + Duration::from_secs(self.came / RATE_MIN);
-        let begun = Instant::now();
-        let outcome = receive(incoming, patience.min(earned.saturating_sub(self.waited))).await;
+        let patience = if self.has_minimum_rate { patience.min(earned.saturating_sub(self.waited)) } else { patience };
+        let begun = *self.waiting_since.get_or_insert_with(Instant::now);
+        let outcome = receive(incoming, begun + patience).await;
         self.waited += begun.elapsed();
+        self.waiting_since = None;
         if let Ok(Some(bytes)) = &outcome {
             self.came += bytes.len() as u64;
         }
@@ -136,7 +145,7 @@ impl Drain {
         self.tasks.spawn(async move {
             let mut left = DRAIN_MAX;
             let _ = tokio::time::timeout(DRAIN_TIME, async {
-                while let Ok(Some(bytes)) = receive(&mut incoming, DRAIN_TIME).await
+                while let Ok(Some(bytes)) = receive(&mut incoming, Instant::now() + DRAIN_TIME).await
                     && left > bytes.len()
                 {
                     left -= bytes.len();
@@ -164,7 +173,15 @@ impl Body {
         let hash = HashHeader { hash: ContentHash::Unsigned, signed_chunks: false };
         let claims = Claims::read(&HeaderMap::new(), hash, None, false)?;
         let drain = Drain::default();
-        let arriving = Arriving { incoming: None, drain, coming: false, came: 0, waited: Duration::ZERO };
+        let arriving = Arriving {
+            incoming: None,
+            drain,
+            coming: false,
+            came: 0,
+            waited: Duration::ZERO,
+            waiting_since: None,
+            has_minimum_rate: true,
+        };
         Ok(Self::arriving(arriving, claims, Duration::ZERO, pool))
     }
 
@@ -237,6 +254,27 @@ impl Body {
         debug_assert!(self.digester.is_none(), "bytes were hashed already");
         self.wanted.md5 = true;
         self.wanted.kept = Some(kept);
+    }
+
+    /// Lets the body come at any speed, as long as it is never silent for too long.
+    pub fn allow_any_rate(&mut self) {
+        match &mut self.source {
+            Source::Network(arriving) => arriving.has_minimum_rate = false,
+            Source::Form(file) => file.allow_any_rate(),
+            #[cfg(test)]
+            Source::Pieces(_) => {}
+        }
+    }
+
+    /// Waits for the hashes, so that the following [`Body::next`] waits only for the client. A narrow body holds no
+    /// bytes for its hashes.
+    ///
+    /// # Errors
+    /// `InternalError` if a hashing thread died.
+    pub async fn prepare(&mut self, is_narrow: bool) -> S3Result<()> {
+        let digester = self.digester.get_or_insert_with(|| Box::new(Digester::new(self.wanted, self.pool.clone())));
+        digester.set_inline(is_narrow).await?;
+        Ok(digester.ready().await?)
     }
 
     /// The next payload bytes, not empty; `None` once all have come and all claims hold.
@@ -385,7 +423,7 @@ impl Body {
 }
 
 /// The next bytes of a body; `None` at its end.
-async fn receive(incoming: &mut Incoming, patience: Duration) -> S3Result<Option<Bytes>> {
+async fn receive(incoming: &mut Incoming, deadline: Instant) -> S3Result<Option<Bytes>> {
     // Made only where bytes have to be waited for.
     let mut silence = None;
     let mut incoming = pin!(incoming);
@@ -402,7 +440,7 @@ async fn receive(incoming: &mut Incoming, patience: Duration) -> S3Result<Option
                 }
                 Poll::Ready(None) => return Poll::Ready(Ok(None)),
                 Poll::Pending => {
-                    let silence = silence.get_or_insert_with(|| Box::pin(tokio::time::sleep(patience)));
+                    let silence = silence.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(deadline)));
                     return silence.as_mut().poll(cx).map(|()| {
                         Err(S3Error::new(S3Code::RequestTimeout, "the request's body did not come for too long"))
                     });

@@ -85,6 +85,8 @@ pub(crate) struct Opened<R> {
     key: Option<FrameKey>,
     plan: Plan,
     buffer: BytesMut,
+    /// See [`Pieces::set_window`].
+    window: u64,
 }
 
 impl<R> Opened<R> {
@@ -144,7 +146,15 @@ impl<R> Reading<R> {
         let plan = Plan::new(stretches(info, &lock.encryption), range);
         let reader = reader(plan.stored.clone())?;
         let (data_key, context) = (lock.data_key.clone(), lock.encryption.context.clone());
-        Ok(Self::Opened(Box::new(Opened { reader, data_key, context, key: None, plan, buffer: BytesMut::new() })))
+        Ok(Self::Opened(Box::new(Opened {
+            reader,
+            data_key,
+            context,
+            key: None,
+            plan,
+            buffer: BytesMut::new(),
+            window: 0,
+        })))
     }
 }
 
@@ -189,6 +199,19 @@ impl<R: ObjectReader> Pieces for Reading<R> {
             Self::Opened(opened) => opened.plan.left,
         }
     }
+
+    fn set_window(&mut self, bytes: u64) {
+        match self {
+            Self::Plain(reader) => reader.set_window(bytes),
+            Self::Opened(opened) => {
+                if std::mem::replace(&mut opened.window, bytes) > bytes {
+                    // This copy of payload frees the capacity that larger pieces have left behind.
+                    opened.buffer = BytesMut::from(&opened.buffer[..]);
+                }
+                opened.reader.set_window(bytes);
+            }
+        }
+    }
 }
 
 /// Takes the bytes of an object, and encrypts them where it has a sealer.
@@ -213,6 +236,14 @@ impl<W: ObjectWriter> Writing<W> {
             self.writer.write(frame).await?;
         }
         Ok(())
+    }
+
+    /// [`ObjectWriter::set_narrow`].
+    ///
+    /// # Errors
+    /// Those of the writer.
+    pub async fn set_narrow(&mut self, is_narrow: bool) -> Result<(), Error> {
+        self.writer.set_narrow(is_narrow).await
     }
 
     /// [`ObjectWriter::finish`]. Lengths are those that are stored.

@@ -16,6 +16,10 @@ use crate::response::Pieces;
 pub(crate) trait ObjectWriter: Send + 'static {
     /// Takes bytes; waits while the datanodes take what came before.
     fn write(&mut self, bytes: Bytes) -> impl Future<Output = Result<(), Error>> + Send;
+    /// See `KeyWriter::set_narrow`.
+    fn set_narrow(&mut self, _is_narrow: bool) -> impl Future<Output = Result<(), Error>> + Send {
+        std::future::ready(Ok(()))
+    }
     /// Makes everything durable by the context's deadline and says what to commit. The writer's own context may have ended while the
     /// bytes came.
     fn finish(self, ctx: &CallContext) -> impl Future<Output = Result<Written, Error>> + Send;
@@ -141,6 +145,9 @@ impl ObjectWriter for KeyWriter {
     fn write(&mut self, bytes: Bytes) -> impl Future<Output = Result<(), Error>> + Send {
         KeyWriter::write(self, bytes)
     }
+    fn set_narrow(&mut self, is_narrow: bool) -> impl Future<Output = Result<(), Error>> + Send {
+        KeyWriter::set_narrow(self, is_narrow)
+    }
     fn finish(mut self, ctx: &CallContext) -> impl Future<Output = Result<Written, Error>> + Send {
         self.renew(ctx);
         KeyWriter::finish(self)
@@ -159,5 +166,8 @@ impl Pieces for KeyReader {
     }
     fn remaining(&self) -> u64 {
         KeyReader::remaining(self)
+    }
+    fn set_window(&mut self, bytes: u64) {
+        KeyReader::set_window(self, bytes);
     }
 }

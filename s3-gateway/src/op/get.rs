@@ -24,7 +24,7 @@ use crate::response::{Pieces, Response};
 /// Look-ups of an object that is replaced again and again before its first byte is there.
 const ATTEMPTS_MAX: u32 = 4;
 
-/// Bytes of an answer that need no reservation while they go out: not more than a connection's buffers hold in any case.
+/// Bytes of a response that need no flow while they go out: not more than a connection's buffers hold in any case.
 const SMALL_MAX: usize = 64 << 10;
 
 /// What of an object is asked for.
@@ -253,8 +253,9 @@ impl<B: Backend> Gateway<B> {
         if length == 0 {
             return Ok(Ok(response));
         }
-        let reservation = self.reserve_read(length).await?;
         let mut reader = self.read(&place.ctx, &place.address(), &found, range, lock.as_ref())?;
+        let flow = self.memory.flow(length.min(self.read_window())).await?;
+        reader.set_window(flow.window());
         // An error before the first byte is still an answer of its own.
         let first = match reader.next().await {
             Ok(Some(first)) => first,
@@ -262,10 +263,9 @@ impl<B: Backend> Gateway<B> {
             Err(error) if error.code == ErrorCode::KeyChanged => return Ok(Err(error)),
             Err(error) => return Err(error.into()),
         };
-        // A larger piece holds its reservation until it has gone out, too: clients may be slow.
         Ok(Ok(match reader.remaining() {
             0 if first.len() <= SMALL_MAX => response.bytes(first),
-            _ => response.stream(first, Box::new(reader), reservation),
+            _ => response.stream(first, Box::new(reader), flow),
         }))
     }
 }

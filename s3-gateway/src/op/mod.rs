@@ -310,11 +310,6 @@ impl<B: Backend> Gateway<B> {
         Ok((request.body.collect(max).await?, reservation))
     }
 
-    /// Memory for a window of a read of `length` bytes.
-    async fn reserve_read(&self, length: u64) -> S3Result<Reservation> {
-        Ok(self.memory.reserve(length.min(self.read_window())).await?)
-    }
-
     /// Memory for a window of a write of `length` bytes.
     async fn reserve_write(&self, length: u64) -> S3Result<Reservation> {
         Ok(self.memory.reserve(length.min(self.write_window())).await?)

@@ -104,13 +104,19 @@ impl<B: Backend> Gateway<B> {
         }
         // ORDER: before memory is reserved, so that a write that waits for datanodes holds none.
         self.client.await_placement(&place.ctx, bucket, announced).await?;
-        let _reservation = self.reserve_write(announced.unwrap_or(u64::MAX)).await?;
+        let mut flow = self.memory.flow(announced.unwrap_or(u64::MAX).min(self.write_window())).await?;
         body.want(kept);
+        body.allow_any_rate();
         let (mut writer, salt) = self.write(place, bucket, announced, lock)?;
         let written_before = before.len() as u64;
         writer.write(before).await?;
         let mut length = 0;
-        while let Some(bytes) = body.next().await? {
+        loop {
+            writer.set_narrow(flow.is_narrow()).await?;
+            body.prepare(flow.is_narrow()).await?;
+            let Some(next) = flow.receive(body.next()).await else { continue };
+            let Some(bytes) = next? else { break };
+            flow.received(bytes.len());
             length += bytes.len() as u64;
             if length > PUT_LENGTH_MAX {
                 return Err(too_large(length));

@@ -34,7 +34,7 @@ const LIFE: Duration = Duration::from_secs(300);
 /// How long the KMS may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// LIMIT: data keys kept, of those made and of those opened.
-const KEYS_MAX: usize = 1024;
+const KEYS_MAX: usize = 65_536;
 /// LIMIT: bytes of an answer.
 const ANSWER_MAX: usize = 64 << 10;
 /// With or without padding: both are in use.

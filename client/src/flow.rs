@@ -1,0 +1,302 @@
+//! Matches the buffers of a transfer to the speed of its client (docs/design/0012-slow-clients.md).
+//!
+//! ```text
+//!            the client is slow or has stalled
+//!   wide ───────────────────────────────────────▶ narrow
+//!   a window of up to 8 MiB  ◀──────────────────  one small buffer, no read-ahead
+//!   from the memory budget    the client is fast
+//! ```
+//! A narrow transfer always proceeds: it never waits for memory that other transfers hold. Speed is measured over the
+//! time spent waiting for the client only, so slow datanodes do not make a client look slow.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use ozone_common::Error;
+use ozone_rpc::pacing::{Pacing, STALL};
+use tokio::time::{Instant, Sleep, sleep, timeout};
+
+use crate::memory::{Memory, Reservation, Slow, Window};
+use crate::write::FileWriter;
+
+/// The window of a narrow transfer. Reads of this size use the datanode's bulk connection, so small requests do not
+/// queue behind them, and they need no shared-memory slot.
+pub const NARROW: u64 = 96 << 10;
+/// Bytes over which speed is measured. A transfer of at most this length is too short to prove its speed.
+const SAMPLE: u64 = 1 << 20;
+/// Each loss of the window doubles the sample that earns it back, up to this, so that bursty clients do not flap.
+const SAMPLE_MAX: u64 = 64 << 20;
+/// Bytes per second from which a transfer gets a window.
+const RATE_FAST: u64 = 4 << 20;
+/// Bytes per second below which a transfer loses its window while memory is scarce.
+const RATE_SLOW: u64 = 2 << 20;
+/// Bytes per second below which a transfer loses its window in any case, measured over [`LONG_WAIT`]. A wide writer
+/// would add to its open block too rarely at this rate.
+const RATE_CRAWL: u64 = 512 << 10;
+const LONG_WAIT: Duration = Duration::from_secs(10);
+/// Bytes that a transfer which was narrow must move with a window before its socket gets large buffers.
+const PROBATION: u64 = 16 << 20;
+/// How long a new transfer waits for the window of another fast one before it starts narrow.
+const WINDOW_PATIENCE: Duration = Duration::from_secs(1);
+/// How often [`Flow::receive`] returns while a narrow transfer waits.
+const NARROW_TICK: Duration = Duration::from_secs(5);
+
+/// The memory of one transfer. Its reader or writer must follow [`Flow::window`].
+pub struct Flow {
+    memory: Memory,
+    _admitted: Reservation,
+    wanted: u64,
+    window: Option<Window>,
+    slow: Option<Slow>,
+    pacing: Option<Arc<Pacing>>,
+    /// Bytes moved, and time waited for the client, in the current sample.
+    moved: u64,
+    waited: Duration,
+    /// The sample that earns a window.
+    sample: u64,
+    probation: u64,
+    /// Of downloads: since when the client has had bytes to take.
+    sending_since: Option<Instant>,
+    recheck: Option<Pin<Box<Sleep>>>,
+}
+
+impl Memory {
+    /// Opens a transfer that needs `wanted` bytes of buffers to run at full speed. To be called in the task of the
+    /// client's connection.
+    ///
+    /// # Errors
+    /// `Overloaded` if too many transfers stay open.
+    pub async fn flow(&self, wanted: u64) -> Result<Flow, Error> {
+        let _admitted = self.admit_transfer().await?;
+        let is_crowded = self.is_crowded();
+        let window = match wanted {
+            ..=NARROW => None,
+            _ if wanted <= SAMPLE => self.try_window(wanted),
+            _ if is_crowded => None,
+            _ => self.wait_for_window(wanted, WINDOW_PATIENCE).await,
+        };
+        let flow = Flow {
+            memory: self.clone(),
+            _admitted,
+            wanted,
+            probation: if is_crowded || (window.is_none() && wanted > NARROW) { PROBATION } else { 0 },
+            window,
+            slow: None,
+            pacing: Pacing::current(),
+            moved: 0,
+            waited: Duration::ZERO,
+            sample: SAMPLE,
+            sending_since: None,
+            recheck: None,
+        };
+        flow.size_socket_buffers();
+        Ok(flow)
+    }
+}
+
+impl Flow {
+    /// Returns the bytes that the transfer may buffer now.
+    pub fn window(&self) -> u64 {
+        self.window.as_ref().map_or(NARROW, |window| window.bytes)
+    }
+
+    /// Returns whether the transfer has to do with one small buffer.
+    pub fn is_narrow(&self) -> bool {
+        self.window.is_none() && self.wanted > NARROW
+    }
+
+    /// Waits for the next bytes of an upload, which the caller reports with [`Flow::received`]. Returns `None` from time
+    /// to time while the client is silent, so that the caller can shrink its buffers and then call this again.
+    pub async fn receive<T>(&mut self, next: impl Future<Output = T>) -> Option<T> {
+        let since = Instant::now();
+        let outcome = timeout(if self.slow.is_some() { NARROW_TICK } else { STALL }, next).await.ok();
+        self.waited += since.elapsed();
+        if outcome.is_none() {
+            self.evaluate();
+        }
+        outcome
+    }
+
+    /// Waits for `next` like [`Flow::receive`], and keeps `writer` within the window meanwhile.
+    ///
+    /// # Errors
+    /// Those of the writer.
+    pub async fn receive_for<T>(&mut self, writer: &mut FileWriter, next: impl Future<Output = T>) -> Result<T, Error> {
+        let mut next = std::pin::pin!(next);
+        loop {
+            writer.set_narrow(self.is_narrow()).await?;
+            if let Some(outcome) = self.receive(&mut next).await {
+                return Ok(outcome);
+            }
+        }
+    }
+
+    /// Records bytes that the client has sent.
+    pub fn received(&mut self, bytes: usize) {
+        self.count(bytes);
+        self.evaluate();
+    }
+
+    /// Returns `Ready` when the connection accepts the next bytes of a download, which the caller reports with
+    /// [`Flow::sent`]. The window may have shrunk whatever this returns.
+    pub fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.pacing.as_ref().is_none_or(|pacing| pacing.is_writable()) {
+            self.still_sending();
+            (self.sending_since, self.recheck) = (None, None);
+            return Poll::Ready(());
+        }
+        self.still_sending();
+        while self.slow.is_none()
+            && self.recheck.get_or_insert_with(|| Box::pin(sleep(STALL))).as_mut().poll(cx).is_ready()
+        {
+            self.recheck = None;
+        }
+        Poll::Pending
+    }
+
+    /// Records bytes that were handed to the connection.
+    pub fn sent(&mut self, bytes: usize) {
+        self.count(bytes);
+        self.sending_since = Some(Instant::now());
+    }
+
+    /// Records that the client has not taken the last bytes of a download until now.
+    pub fn still_sending(&mut self) {
+        if let Some(since) = &mut self.sending_since {
+            let now = Instant::now();
+            self.waited += now - std::mem::replace(since, now);
+            self.evaluate();
+        }
+    }
+
+    fn count(&mut self, bytes: usize) {
+        self.moved += bytes as u64;
+        if self.window.is_some() {
+            self.probation = self.probation.saturating_sub(bytes as u64);
+        }
+    }
+
+    fn is_slower_than(&self, rate: u64) -> bool {
+        u128::from(self.moved) * 1_000_000 < u128::from(rate) * self.waited.as_micros()
+    }
+
+    /// Ends the current sample if it is conclusive.
+    fn evaluate(&mut self) {
+        let is_wide = self.window.is_some();
+        if self.moved >= (if is_wide { SAMPLE } else { self.sample }) && !self.is_slower_than(RATE_FAST) {
+            self.widen();
+        } else if self.waited >= STALL && self.is_slower_than(RATE_SLOW) && (!is_wide || self.memory.is_scarce()) {
+            self.narrow();
+        } else if self.waited < LONG_WAIT {
+            return;
+        } else if self.is_slower_than(RATE_CRAWL) {
+            self.narrow();
+        }
+        (self.moved, self.waited) = (0, Duration::ZERO);
+        self.size_socket_buffers();
+    }
+
+    fn widen(&mut self) {
+        self.slow = None;
+        if self.is_narrow() {
+            self.window = self.memory.try_window(self.wanted);
+        }
+    }
+
+    fn narrow(&mut self) {
+        // ORDER: a transfer that is woken for the returned window must already see this one as slow.
+        self.slow.get_or_insert_with(|| self.memory.count_slow());
+        if self.window.take().is_some() {
+            (self.sample, self.probation) = ((2 * self.sample).min(SAMPLE_MAX), PROBATION);
+        }
+    }
+
+    fn size_socket_buffers(&self) {
+        if let Some(pacing) = &self.pacing {
+            pacing.set_small_buffers(self.probation > 0);
+        }
+    }
+}
+
+impl Drop for Flow {
+    fn drop(&mut self) {
+        self.probation = 0;
+        self.size_socket_buffers();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ozone_common::ErrorCode;
+    use ozone_common::config::ByteSize;
+
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+    const WANTED: u64 = 8 * MIB;
+
+    fn memory(mib: u64) -> Memory {
+        Memory::new(ByteSize::mib(mib), Duration::from_millis(1), metrics::Counter::noop())
+    }
+
+    /// Lets the client move `bytes` in `ms` and returns the window afterwards.
+    fn run(flow: &mut Flow, bytes: u64, ms: u64) -> u64 {
+        flow.waited += Duration::from_millis(ms);
+        flow.received(bytes as usize);
+        flow.window()
+    }
+
+    #[tokio::test]
+    async fn a_pause_costs_the_window_only_if_it_is_long_or_memory_is_scarce() {
+        let memory = memory(512);
+        let mut flow = memory.flow(WANTED).await.unwrap();
+        assert_eq!([run(&mut flow, 0, 9_000), run(&mut flow, 0, 1_000)], [WANTED, NARROW]);
+        let mut flow = memory.flow(WANTED).await.unwrap();
+        let _others = memory.reserve(200 * MIB).await.unwrap();
+        assert_eq!([run(&mut flow, 3 * MIB, 1_000), run(&mut flow, 0, 1_000)], [WANTED, NARROW]);
+    }
+
+    #[tokio::test]
+    async fn each_loss_of_the_window_doubles_the_bytes_that_earn_it_back() {
+        let mut flow = memory(16).flow(WANTED).await.unwrap();
+        for needed in [2, 4, 8, 16, 32, 64, 64] {
+            assert_eq!(run(&mut flow, 0, 300), NARROW);
+            assert_eq!([run(&mut flow, (needed - 1) * MIB, 1), run(&mut flow, MIB, 1)], [NARROW, WANTED]);
+        }
+    }
+
+    #[tokio::test]
+    async fn thousands_of_stalled_transfers_hold_none_of_the_budget() {
+        let memory = memory(512);
+        let mut stalled = Vec::new();
+        for _ in 0..4000 {
+            let mut flow = memory.flow(WANTED).await.unwrap();
+            run(&mut flow, 0, 10_000);
+            stalled.push(flow);
+        }
+        drop(memory.reserve(512 * MIB).await.unwrap());
+        let mut fast = memory.flow(WANTED).await.unwrap();
+        assert_eq!([fast.window(), run(&mut fast, MIB, 1)], [NARROW, WANTED]);
+        assert_eq!(memory.flow(MIB).await.unwrap().window(), MIB, "a short transfer need not prove its speed");
+        drop(stalled);
+        assert_eq!(memory.flow(WANTED).await.unwrap().window(), WANTED);
+    }
+
+    #[tokio::test]
+    async fn windows_leave_memory_for_short_operations_and_open_transfers_are_limited() {
+        let memory = memory(32);
+        let mut open = Vec::new();
+        let refusal = loop {
+            match memory.flow(WANTED).await {
+                Ok(flow) => open.push(flow),
+                Err(error) => break error,
+            }
+        };
+        assert_eq!((open.len(), refusal.code), (342, ErrorCode::Overloaded));
+        let windows: Vec<u64> = open.iter().take(6).map(Flow::window).collect();
+        assert_eq!(windows, [WANTED, WANTED, 4 * MIB, 4 * MIB, 4 * MIB, NARROW]);
+        memory.reserve(4 * MIB).await.unwrap();
+    }
+}

@@ -1,0 +1,213 @@
+//! Read leases: they keep the blocks of a running download, even if its key is overwritten or deleted.
+//!
+//! The OM keeps a deleted block for as long as a read token lives. A lease that is dropped early in that time causes no
+//! request at all. One task per client renews the older ones, many in one request, whether or not their readers are
+//! being polled.
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use ozone_common::Error;
+use ozone_common::telemetry::RateLimit;
+use ozone_proto::common::v1::{Block, LocatedBlock};
+use ozone_proto::om::v1::{KeyFound, RenewRead};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
+
+use crate::client::{Client, Inner};
+use crate::context::CallContext;
+
+/// Longest time until the first renewal. The token's expiry gives only an estimate, because clocks differ.
+const FIRST_RENEWAL_MAX: Duration = Duration::from_secs(10);
+/// Shortest time between two renewals of a client.
+const PAUSE_MIN: Duration = Duration::from_millis(200);
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// LIMIT: blocks of one request.
+const BATCH_MAX: usize = 1024;
+
+/// The leases of a client.
+#[derive(Default)]
+pub(crate) struct ReadLeases {
+    state: Mutex<State>,
+    earlier: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    next: u64,
+    /// When each lease is to be renewed, and its blocks.
+    leases: HashMap<u64, (Instant, Arc<[LocatedBlock]>)>,
+    /// When the renewing task wakes next; `None` if it is not running.
+    wakes_at: Option<Instant>,
+}
+
+/// Keeps blocks readable until it is dropped, for at most `om.read_lease_max`.
+pub struct ReadLease {
+    leases: Arc<ReadLeases>,
+    number: u64,
+    blocks: Arc<[LocatedBlock]>,
+}
+
+impl Drop for ReadLease {
+    fn drop(&mut self) {
+        self.leases.state.lock().leases.remove(&self.number);
+    }
+}
+
+/// Returns whether a block contains a byte of the key's `range`.
+pub(super) fn overlaps(located: &LocatedBlock, range: &Range<u64>) -> bool {
+    let end = located.offset.saturating_add(located.block.map_or(0, |block| block.length));
+    located.offset < range.end && end > range.start
+}
+
+/// Names a block by the id in the key's row, under which it will be deleted.
+fn leased(located: &LocatedBlock) -> LocatedBlock {
+    let (block, token) = match &located.lease_token {
+        Some(token) => {
+            let id = token.container << ozone_common::id::LOCAL_BITS | u64::from(token.first_local);
+            (located.block.map(|block| Block { id, ..block }), Some(token.clone()))
+        }
+        None => (located.block, located.token.clone()),
+    };
+    LocatedBlock { block, token, offset: located.offset, ..LocatedBlock::default() }
+}
+
+impl Client {
+    /// Leases the blocks that hold `range` of a key, for several [`Client::leased_reader`]s. A plain reader leases its
+    /// own range. The tokens in `found` must not have expired, and renewal needs a tokio runtime.
+    pub fn lease(&self, found: &KeyFound, range: Range<u64>) -> Arc<ReadLease> {
+        let blocks: Arc<[LocatedBlock]> =
+            found.blocks.iter().filter(|block| overlaps(block, &range)).map(leased).collect();
+        let expires_ms =
+            blocks.first().and_then(|block| block.token.as_ref()).map_or(u64::MAX, |token| token.expires_ms);
+        let left = Duration::from_millis(expires_ms.saturating_sub(self.inner.env.clock.now_ms()));
+        let due = Instant::now() + (left / 3).min(FIRST_RENEWAL_MAX);
+        let leases = self.inner.read_leases.clone();
+        let mut state = leases.state.lock();
+        state.next += 1;
+        let number = state.next;
+        state.leases.insert(number, (due, blocks.clone()));
+        match state.wakes_at {
+            Some(wakes_at) if wakes_at <= due + PAUSE_MIN => {}
+            Some(_) => {
+                state.wakes_at = Some(due);
+                leases.earlier.notify_one();
+            }
+            None => {
+                if let Ok(runtime) = Handle::try_current() {
+                    state.wakes_at = Some(due);
+                    runtime.spawn(keep_leases(Arc::downgrade(&self.inner), leases.clone()));
+                }
+            }
+        }
+        drop(state);
+        Arc::new(ReadLease { leases, number, blocks })
+    }
+
+    /// Returns locations and fresh tokens for blocks that are named as in [`RenewRead`].
+    pub(crate) async fn locate_blocks(
+        &self,
+        ctx: &CallContext,
+        blocks: &[LocatedBlock],
+    ) -> Result<Vec<LocatedBlock>, Error> {
+        let mut located = Vec::with_capacity(blocks.len());
+        for batch in blocks.chunks(BATCH_MAX) {
+            located.extend(self.renew_read(ctx, RenewRead { blocks: batch.to_vec(), locate: true }).await?.blocks);
+        }
+        match located.len() == blocks.len() {
+            true => Ok(located),
+            false => Err(Error::internal(format!("the OM located {} of {} blocks", located.len(), blocks.len()))),
+        }
+    }
+
+    /// Renews the leases of `blocks` and returns how long they last.
+    async fn renew_blocks(&self, blocks: &[&LocatedBlock]) -> Result<Duration, Error> {
+        let mut life = FIRST_RENEWAL_MAX;
+        for batch in blocks.chunks(BATCH_MAX) {
+            let request = RenewRead { blocks: batch.iter().copied().cloned().collect(), locate: false };
+            let renewed = self.renew_read(&CallContext::new("read lease", None, CALL_TIMEOUT), request).await?;
+            life = Duration::from_millis(renewed.life_ms);
+        }
+        Ok(life)
+    }
+}
+
+impl ReadLease {
+    /// Returns the leased blocks that hold `range` of the key.
+    pub(super) fn blocks(&self, range: &Range<u64>) -> Vec<LocatedBlock> {
+        self.blocks.iter().filter(|block| overlaps(block, range)).cloned().collect()
+    }
+}
+
+/// Renews leases until none is left.
+async fn keep_leases(inner: Weak<Inner>, leases: Arc<ReadLeases>) {
+    loop {
+        let Some(wakes_at) = leases.state.lock().wakes_at else { return };
+        if timeout_at(wakes_at, leases.earlier.notified()).await.is_ok() {
+            continue;
+        }
+        let Some(client) = inner.upgrade().map(|inner| Client { inner }) else { return };
+        renew_due(&client, &leases).await;
+        let mut state = leases.state.lock();
+        let Some(due) = state.leases.values().map(|(due, _)| *due).min() else {
+            state.wakes_at = None;
+            return;
+        };
+        state.wakes_at = Some(due.max(Instant::now() + PAUSE_MIN));
+    }
+}
+
+async fn renew_due(client: &Client, leases: &ReadLeases) {
+    static WARNINGS: RateLimit = RateLimit::every_ms(60_000);
+    let now = Instant::now();
+    let due: Vec<(u64, Arc<[LocatedBlock]>)> = {
+        let state = leases.state.lock();
+        let due = state.leases.iter().filter(|(_, (due, _))| *due <= now);
+        due.map(|(number, (_, blocks))| (*number, blocks.clone())).collect()
+    };
+    // Readers of the same block share one entry. The token that expires last stays renewable for longest.
+    let expiry = |located: &LocatedBlock| located.token.as_ref().map(|token| token.expires_ms);
+    let mut blocks = BTreeMap::new();
+    for located in due.iter().flat_map(|(_, blocks)| &blocks[..]) {
+        let latest = blocks.entry(located.block.map(|block| block.id)).or_insert(located);
+        if expiry(located) > expiry(latest) {
+            *latest = located;
+        }
+    }
+    let next = match client.renew_blocks(&blocks.into_values().collect::<Vec<_>>()).await {
+        Ok(life) => now + life / 3,
+        Err(error) => {
+            if let Some(held_back) = WARNINGS.pass() {
+                tracing::warn!(%error, held_back, "failed to renew read leases; retrying, but downloads of deleted keys may fail");
+            }
+            Instant::now() + RETRY_AFTER
+        }
+    };
+    let mut state = leases.state.lock();
+    for (number, _) in &due {
+        if let Some((due, _)) = state.leases.get_mut(number) {
+            *due = next;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ozone_proto::common::v1::Token;
+
+    use super::*;
+
+    #[test]
+    fn a_packed_block_is_leased_under_the_id_in_its_key() {
+        let token = |container| Some(Token { container, first_local: 5, count: 1, ..Token::default() });
+        let block = |container: u64| Some(Block { id: container << 24 | 5, length: 9, ..Block::default() });
+        let packed =
+            LocatedBlock { block: block(8), token: token(8), lease_token: token(3), ..LocatedBlock::default() };
+        assert_eq!(leased(&packed), LocatedBlock { block: block(3), token: token(3), ..LocatedBlock::default() });
+    }
+}

@@ -1,0 +1,94 @@
+//! Readers and writers whose buffers shrink and grow in the middle, and readers that outlive their key.
+
+use bytes::Bytes;
+use ozone_client::flow::NARROW;
+use ozone_client::{KeyReader, Tuning};
+use ozone_common::ErrorCode;
+use ozone_common::checksum::windows;
+use ozone_common::config::ByteSize;
+use ozone_proto::om::v1::{BucketAddress, BucketInfo};
+
+use crate::cluster::{Cluster, bucket, ctx, pattern, until};
+
+const MIB: usize = 1 << 20;
+const CODED: &str = "EC/rs-3-2-1024k";
+
+async fn start(replication: &'static str) -> Cluster {
+    let mut cluster = Cluster::start(5, Tuning { block_size: ByteSize::mib(9), ..Tuning::default() }).await;
+    cluster.replication = replication;
+    cluster
+}
+
+fn reader(cluster: &Cluster, range: std::ops::Range<usize>) -> KeyReader {
+    let range = range.start as u64..range.end as u64;
+    cluster.client.reader(&ctx(60_000), &BucketAddress::default(), &cluster.om.found(), range).unwrap()
+}
+
+/// Reads to the end, and takes the reader's window away for two of every five slices.
+async fn read_changing_window(mut reader: KeyReader) -> Result<Vec<u8>, ErrorCode> {
+    let (mut read, length) = (Vec::new(), reader.remaining());
+    for window in [8 << 20, 8 << 20, 1 << 20, NARROW, NARROW].into_iter().cycle() {
+        reader.set_window(window);
+        assert_eq!(reader.remaining(), length - read.len() as u64);
+        let Some((bytes, crcs)) = reader.next_summed().await.map_err(|error| error.code)? else { break };
+        assert!(bytes.len() as u64 <= window.min(256 << 10));
+        assert_eq!(crcs, windows(&bytes));
+        read.extend_from_slice(&bytes);
+    }
+    Ok(read)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reader_whose_window_changes_returns_the_same_verified_bytes() {
+    let data = pattern(4 * MIB + 5);
+    for replication in ["RATIS/THREE", CODED] {
+        let cluster = start(replication).await;
+        cluster.write(&data, MIB).await.unwrap();
+        for range in [0..data.len(), 1001..3 * MIB + 7] {
+            assert!(read_changing_window(reader(&cluster, range.clone())).await.unwrap() == data[range]);
+        }
+        cluster.om.state.lock().blocks[0].crc32c ^= 1;
+        let outcome = read_changing_window(reader(&cluster, 0..data.len())).await;
+        assert_eq!(outcome.err(), Some(ErrorCode::Corrupt), "{replication}: the block's checksum is still compared");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_writer_that_turns_narrow_and_back_writes_the_same_bytes_in_few_blocks() {
+    const PIECE: usize = 100_000;
+    for replication in ["RATIS/THREE", CODED] {
+        let cluster = start(replication).await;
+        let bucket = BucketInfo { replication: replication.to_owned(), ..bucket(0) };
+        // The length, the pieces before which the writer is narrow, and the most blocks.
+        for (length, narrow, blocks_max) in
+            [(1000, 0..99, 1), (500_000, 0..99, 1), (500_000, 3..4, 1), (7 * MIB, 0..99, 1), (8 * MIB, 15..60, 2)]
+        {
+            let data = pattern(length);
+            let mut writer = cluster.client.writer(&ctx(60_000), &bucket, None).unwrap();
+            for (number, piece) in data.chunks(PIECE).enumerate() {
+                writer.set_narrow(narrow.contains(&number)).await.unwrap();
+                writer.write(Bytes::copy_from_slice(piece)).await.unwrap();
+            }
+            let written = writer.finish().await.unwrap();
+            cluster.check(&data, &written);
+            assert!(written.blocks.len() <= blocks_max, "{replication} {length} {narrow:?}: {:?}", written.blocks);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_paused_reader_renews_its_lease_and_outlives_its_key() {
+    let (cluster, data) = (start("RATIS/THREE").await, pattern(2 * MIB));
+    cluster.write(&data, MIB).await.unwrap();
+    let renewals = || cluster.om.state.lock().read_renewals;
+    drop(reader(&cluster, 0..data.len()));
+    assert_eq!(renewals(), 0);
+
+    cluster.om.state.lock().read_token_life_ms = 600;
+    let mut paused = reader(&cluster, 0..data.len());
+    paused.set_window(NARROW);
+    let first = paused.next().await.unwrap().unwrap();
+    cluster.om.state.lock().generation += 1;
+    until("the lease is renewed although nobody polls the reader", || renewals() >= 4).await;
+    assert!([first.to_vec(), read_changing_window(paused).await.unwrap()].concat() == data);
+}
