@@ -22,6 +22,7 @@ pub mod ommg;
 pub mod report;
 pub mod s3;
 pub mod s3kg;
+pub mod slow;
 
 pub use drive::Load;
 pub use key_space::KeySpace;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
-use ozone_bench::{KeySpace, Load, OmKeys, dfsio, hg, ockg, ockv, ommg, s3kg};
+use ozone_bench::{KeySpace, Load, OmKeys, dfsio, hg, ockg, ockv, ommg, s3kg, slow};
 use ozone_client::proto::om::v1 as om;
 use ozone_cluster::{Fill, Settings, fill_om};
 use ozone_common::config::{self, Sources};
@@ -120,6 +120,8 @@ enum Command {
         #[command(flatten)]
         keys: KeySpace,
     },
+    /// Hold many slow transfers open and measure the gateway's memory and latency beside them
+    Slow(Box<slow::Options>),
     /// Sends S3 requests, in any mix
     S3kg {
         #[command(flatten)]
@@ -163,6 +165,12 @@ impl Freon {
         let report = match self.command {
             Command::Omgen { place, number, first, threads, keys } => {
                 return fill(&self.cluster, place, number, first, threads, &keys);
+            }
+            Command::Slow(options) => {
+                // Unlike the other loads it needs thousands of sockets and all cores, as a role does.
+                let report = crate::runtime::build()?.block_on(slow::run(*options))?;
+                output.show(&report, || report.text())?;
+                return Ok(judge(report.errors));
             }
             Command::Dfsio { place, new, prices, load, keys } => {
                 let prices = prices.map(|file| read_prices(&file)).transpose()?;

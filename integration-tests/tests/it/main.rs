@@ -31,4 +31,5 @@ mod racks;
 mod release_fixture;
 mod rollback;
 mod shell;
+mod slow_clients;
 mod tokens;

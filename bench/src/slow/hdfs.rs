@@ -1,0 +1,316 @@
+//! The part of Hadoop's RPC and data transfer protocols that reads and writes one file, with simple authentication.
+//!
+//! Field numbers are those of Hadoop's `.proto` files. Blocks and tokens pass through without being decoded.
+
+use std::collections::VecDeque;
+
+use anyhow::{Context, Result, ensure};
+use bytes::{Buf, BufMut, Bytes};
+use prost::Message;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+
+use super::http::connect;
+
+const PROTOCOL: &str = "org.apache.hadoop.hdfs.protocol.ClientProtocol";
+const CLIENT: &str = "DFSClient_freon";
+const WRITE_BLOCK: u8 = 80;
+const READ_BLOCK: u8 = 81;
+/// Data bytes of a full packet, as Hadoop's client sends it.
+const PACKET: usize = 64_512;
+/// LIMIT: bytes of a message or packet that is read.
+const MESSAGE_MAX: usize = 16 << 20;
+
+/// A protocol buffer that is being encoded.
+#[derive(Default)]
+struct Fields(Vec<u8>);
+
+impl Fields {
+    fn number(mut self, field: u32, value: u64) -> Self {
+        prost::encoding::uint64::encode(field, &value, &mut self.0);
+        self
+    }
+
+    fn bytes(mut self, field: u32, value: impl AsRef<[u8]>) -> Self {
+        prost::encoding::bytes::encode(field, &value.as_ref().to_vec(), &mut self.0);
+        self
+    }
+
+    /// Returns the message with its length before it.
+    fn delimited(self) -> Vec<u8> {
+        let mut all = Vec::new();
+        prost::encoding::encode_varint(self.0.len() as u64, &mut all);
+        [all, self.0].concat()
+    }
+}
+
+fn fields() -> Fields {
+    Fields::default()
+}
+
+/// Any message whose first field is another message.
+#[derive(Message)]
+struct Wrapper {
+    #[prost(bytes = "bytes", tag = "1")]
+    inner: Bytes,
+}
+
+#[derive(Message)]
+struct ResponseHeader {
+    #[prost(uint32, tag = "2")]
+    status: u32,
+    #[prost(string, tag = "5")]
+    message: String,
+}
+
+#[derive(Message)]
+struct FileStatus {
+    #[prost(uint64, tag = "13")]
+    file_id: u64,
+}
+
+#[derive(Message)]
+struct LocatedBlocks {
+    #[prost(message, repeated, tag = "2")]
+    blocks: Vec<LocatedBlock>,
+}
+
+#[derive(Message)]
+struct LocatedBlock {
+    #[prost(bytes = "bytes", tag = "1")]
+    block: Bytes,
+    #[prost(message, repeated, tag = "3")]
+    datanodes: Vec<Wrapper>,
+    #[prost(bytes = "bytes", tag = "5")]
+    token: Bytes,
+}
+
+#[derive(Message)]
+struct ExtendedBlock {
+    #[prost(uint64, tag = "4")]
+    length: u64,
+}
+
+#[derive(Message)]
+struct DatanodeId {
+    #[prost(string, tag = "1")]
+    address: String,
+    #[prost(uint32, tag = "4")]
+    port: u32,
+}
+
+#[derive(Message)]
+struct BlockOpResponse {
+    #[prost(uint32, tag = "1")]
+    status: u32,
+    #[prost(string, tag = "5")]
+    message: String,
+}
+
+#[derive(Message)]
+struct PacketHeader {
+    #[prost(sfixed64, required, tag = "1")]
+    offset: i64,
+    #[prost(sfixed64, required, tag = "2")]
+    sequence: i64,
+    #[prost(bool, required, tag = "3")]
+    is_last: bool,
+    #[prost(sfixed32, required, tag = "4")]
+    length: i32,
+}
+
+#[derive(Message)]
+struct PipelineAck {
+    #[prost(sint64, tag = "1")]
+    sequence: i64,
+    #[prost(uint32, repeated, tag = "2")]
+    statuses: Vec<u32>,
+}
+
+async fn read_bytes(stream: &mut (impl AsyncRead + Unpin), length: usize) -> Result<Bytes> {
+    ensure!(length <= MESSAGE_MAX, "the gateway announced a message of {length} bytes");
+    let mut bytes = vec![0; length];
+    stream.read_exact(&mut bytes).await.context("read from the gateway")?;
+    Ok(bytes.into())
+}
+
+async fn read_message<M: Message + Default>(stream: &mut (impl AsyncRead + Unpin)) -> Result<M> {
+    let mut length = 0;
+    for shift in (0..28).step_by(7) {
+        let byte = stream.read_u8().await.context("read from the gateway")?;
+        length |= usize::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            break;
+        }
+    }
+    Ok(M::decode(read_bytes(stream, length).await?)?)
+}
+
+/// A file, and the name node that has it.
+pub(super) struct File {
+    authority: String,
+    user: String,
+    path: String,
+}
+
+impl File {
+    pub fn new(authority: &str, user: &str, path: String) -> Self {
+        Self { authority: authority.to_owned(), user: user.to_owned(), path }
+    }
+
+    /// Makes one call on a new connection and returns the encoded response. The path is the request's first field.
+    async fn call(&self, method: &str, request: Fields) -> Result<Bytes> {
+        let client_id: [u8; 16] = StdRng::from_os_rng().random();
+        let frame = |zigzag_id: u64, parts: Vec<u8>| {
+            let body = [fields().number(1, 2).number(3, zigzag_id).bytes(4, client_id).delimited(), parts].concat();
+            [(body.len() as u32).to_be_bytes().to_vec(), body].concat()
+        };
+        // The connection's context has call id -3, and the call itself 0.
+        let context = frame(5, fields().bytes(2, fields().bytes(1, &self.user).0).bytes(3, PROTOCOL).delimited());
+        let header = fields().bytes(1, method).bytes(2, PROTOCOL).number(3, 1).delimited();
+        let call = frame(0, [header, request.bytes(1, &self.path).delimited()].concat());
+        let mut stream = connect(&self.authority).await?;
+        stream.write_all(&[b"hrpc\x09\0\0".to_vec(), context, call].concat()).await?;
+        let length = stream.read_u32().await.with_context(|| format!("{method} {}", self.path))?;
+        let mut response = read_bytes(&mut stream, length as usize).await?;
+        let header = ResponseHeader::decode_length_delimited(&mut response)?;
+        ensure!(header.status == 0, "{method} {}: {}", self.path, header.message);
+        prost::decode_length_delimiter(&mut response)?;
+        Ok(response)
+    }
+
+    /// Makes a call whose response wraps one message.
+    async fn ask<M: Message + Default>(&self, method: &str, request: Fields) -> Result<M> {
+        Ok(M::decode(Wrapper::decode(self.call(method, request).await?)?.inner)?)
+    }
+
+    /// Opens the file for reading.
+    pub async fn open(self) -> Result<Reader> {
+        let located: LocatedBlocks = self.ask("getBlockLocations", fields().number(2, 0).number(3, 1 << 60)).await?;
+        let mut reader = Reader { blocks: located.blocks.into(), stream: None, packet: Bytes::new() };
+        reader.stream = Some(reader.next_block().await?);
+        Ok(reader)
+    }
+
+    /// Creates or overwrites the file, as one block of `length` bytes.
+    pub async fn create(self, length: usize) -> Result<Writer> {
+        let block_size = (length as u64 + 1).next_multiple_of(1 << 20);
+        let create = fields().bytes(2, fields().number(1, 0o644).0).bytes(3, CLIENT).number(4, 3).number(5, 1);
+        let status: FileStatus = self.ask("create", create.number(6, 3).number(7, block_size)).await?;
+        let located: LocatedBlock = self.ask("addBlock", fields().bytes(2, CLIENT).number(5, status.file_id)).await?;
+        let no_checksums = fields().number(1, 0).number(2, 512).0;
+        let stream = located.begin(WRITE_BLOCK, fields().number(4, 6).number(5, 1).bytes(9, no_checksums)).await?;
+        Ok(Writer {
+            file: self,
+            id: status.file_id,
+            block: located.block,
+            stream,
+            packet: Vec::new(),
+            sent: 0,
+            sequence: 0,
+        })
+    }
+}
+
+impl LocatedBlock {
+    /// Begins an operation on the block at its first datanode.
+    async fn begin(&self, operation: u8, request: Fields) -> Result<BufReader<TcpStream>> {
+        let datanode = DatanodeId::decode(self.datanodes.first().context("a block has no location")?.inner.clone())?;
+        let header = fields().bytes(1, fields().bytes(1, &self.block).bytes(2, &self.token).0).bytes(2, CLIENT);
+        let mut stream = connect(&format!("{}:{}", datanode.address, datanode.port)).await?;
+        stream.write_all(&[vec![0, 28, operation], request.bytes(1, header.0).delimited()].concat()).await?;
+        let response: BlockOpResponse = read_message(&mut stream).await?;
+        ensure!(response.status == 0, "the gateway refused a block: {}", response.message);
+        Ok(stream)
+    }
+}
+
+/// Reads a file block after block.
+pub(super) struct Reader {
+    blocks: VecDeque<LocatedBlock>,
+    stream: Option<BufReader<TcpStream>>,
+    packet: Bytes,
+}
+
+impl Reader {
+    async fn next_block(&mut self) -> Result<BufReader<TcpStream>> {
+        let located = self.blocks.pop_front().context("the file is shorter than expected")?;
+        let length = ExtendedBlock::decode(located.block.clone())?.length;
+        located.begin(READ_BLOCK, fields().number(2, 0).number(3, length)).await
+    }
+
+    /// Reads the next `length` bytes.
+    pub async fn read(&mut self, length: usize) -> Result<Vec<u8>> {
+        let mut bytes = Vec::with_capacity(length);
+        loop {
+            bytes.put(Buf::take(&mut self.packet, length - bytes.len()));
+            if bytes.len() == length {
+                return Ok(bytes);
+            }
+            let mut stream = match self.stream.take() {
+                Some(stream) => stream,
+                None => self.next_block().await?,
+            };
+            let (payload, header) = (stream.read_u32().await?, stream.read_u16().await?);
+            let header = PacketHeader::decode(read_bytes(&mut stream, header.into()).await?)?;
+            let mut payload = read_bytes(&mut stream, (payload as usize).saturating_sub(4)).await?;
+            // The checksums come first.
+            self.packet = payload.split_off(payload.len().saturating_sub(header.length as usize));
+            self.stream = (!header.is_last).then_some(stream);
+        }
+    }
+}
+
+/// Writes a file in full packets.
+pub(super) struct Writer {
+    file: File,
+    id: u64,
+    block: Bytes,
+    stream: BufReader<TcpStream>,
+    packet: Vec<u8>,
+    sent: i64,
+    sequence: i64,
+}
+
+impl Writer {
+    /// Appends bytes. Acknowledgements are a few bytes each, so they can wait in the socket until the end.
+    pub async fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
+        while !bytes.is_empty() {
+            let room = PACKET - self.packet.len();
+            self.packet.put(Buf::take(&mut bytes, room));
+            if self.packet.len() == PACKET {
+                self.send(false).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self, is_last: bool) -> Result<()> {
+        let data = std::mem::take(&mut self.packet);
+        let header = PacketHeader { offset: self.sent, sequence: self.sequence, is_last, length: data.len() as i32 };
+        (self.sent, self.sequence) = (self.sent + data.len() as i64, self.sequence + 1);
+        let lengths =
+            [&(data.len() as u32 + 4).to_be_bytes()[..], &(header.encoded_len() as u16).to_be_bytes()].concat();
+        self.stream.write_all(&[lengths, header.encode_to_vec(), data].concat()).await.context("send a packet")
+    }
+
+    /// Ends the block and closes the file.
+    pub async fn close(mut self) -> Result<()> {
+        if !self.packet.is_empty() {
+            self.send(false).await?;
+        }
+        self.send(true).await?;
+        loop {
+            let ack: PipelineAck = read_message(&mut self.stream).await?;
+            ensure!(ack.statuses.iter().all(|status| *status == 0), "the gateway failed packet {}", ack.sequence);
+            if ack.sequence == self.sequence - 1 {
+                break;
+            }
+        }
+        // The last value of a field counts, so this replaces the block's length.
+        let last = Fields(self.block.to_vec()).number(4, self.sent as u64);
+        self.file.call("complete", fields().bytes(2, CLIENT).bytes(3, last.0).number(4, self.id)).await.map(drop)
+    }
+}

@@ -1,0 +1,142 @@
+//! One upload or download, over any protocol, that moves only as many bytes as its caller asks for.
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use hyper::Method;
+use ozone_common::env::{Clock, SystemClock};
+
+use super::{Direction, Options, Protocol, hdfs, http};
+use crate::s3::sign::{Signed, Signer, UNSIGNED};
+
+/// Bytes of one read.
+const READ_MAX: usize = 256 << 10;
+
+/// How the gateway is reached.
+pub(super) struct Gateway(Options);
+
+fn authority<'a>(url: &'a str, scheme: &str) -> Result<&'a str> {
+    Ok(url.strip_prefix(scheme).with_context(|| format!("`{url}` must begin with {scheme}"))?.trim_end_matches('/'))
+}
+
+impl Gateway {
+    /// Creates the S3 bucket if it is needed and absent.
+    pub async fn prepare(options: &Options) -> Result<Self> {
+        let gateway = Self(options.clone());
+        if options.protocol == Protocol::S3 {
+            let path = format!("/{}", options.bucket);
+            if gateway.s3(Method::HEAD, &path, 0, &[]).await?.expect_success().await.is_err() {
+                gateway.s3(Method::PUT, &path, 0, &[]).await?.expect_success().await.context("create the bucket")?;
+            }
+        }
+        Ok(gateway)
+    }
+
+    /// Writes the object that slow downloads read. A file gets four blocks, as hdfs:// reads each block separately.
+    pub async fn store(&self, name: &str, content: Bytes) -> Result<()> {
+        let exchange = match self.0.protocol {
+            Protocol::S3 => self.s3_object(Direction::Put, name, content.len()).await?,
+            Protocol::Webhdfs | Protocol::Hdfs => self.webhdfs(Direction::Put, name, content.len()).await?,
+        };
+        Transfer { stream: Stream::HttpPut(exchange), rest: content }.finish().await.context("write the source object")
+    }
+
+    async fn s3(&self, method: Method, path: &str, length: usize, headers: &[(&str, &str)]) -> Result<http::Exchange> {
+        let Options { endpoint, access_key, secret_key, region, .. } = &self.0;
+        let host = authority(endpoint, "http://")?;
+        let request = Signed { method: &method, host, path, query: "", payload: UNSIGNED, headers };
+        let signed = Signer::new(access_key, secret_key, region).sign(&request, SystemClock.now_ms());
+        let own = [
+            ("x-amz-content-sha256", UNSIGNED),
+            ("x-amz-date", &signed.date),
+            ("authorization", &signed.authorization),
+        ];
+        http::Exchange::begin(host, &method, path, &[headers, &own].concat(), length).await
+    }
+
+    async fn s3_object(&self, direction: Direction, name: &str, length: usize) -> Result<http::Exchange> {
+        let path = format!("/{}/{name}", self.0.bucket);
+        match direction {
+            Direction::Get => self.s3(Method::GET, &path, 0, &[]).await,
+            Direction::Put if self.0.encrypt => {
+                self.s3(Method::PUT, &path, length, &[("x-amz-server-side-encryption", "AES256")]).await
+            }
+            Direction::Put => self.s3(Method::PUT, &path, length, &[]).await,
+        }
+    }
+
+    async fn webhdfs(&self, direction: Direction, name: &str, length: usize) -> Result<http::Exchange> {
+        let Options { webhdfs, bucket, hadoop_user, .. } = &self.0;
+        let (host, file) =
+            (authority(webhdfs, "http://")?, format!("/webhdfs/v1/{bucket}/{name}?user.name={hadoop_user}"));
+        match direction {
+            Direction::Get => http::Exchange::begin(host, &Method::GET, &format!("{file}&op=OPEN"), &[], 0).await,
+            Direction::Put => {
+                let block_size = length.div_ceil(4).next_multiple_of(1 << 20);
+                let target = format!("{file}&op=CREATE&data=true&overwrite=true&blocksize={block_size}");
+                http::Exchange::begin(host, &Method::PUT, &target, &[], length).await
+            }
+        }
+    }
+}
+
+enum Stream {
+    HttpGet(http::Exchange),
+    HttpPut(http::Exchange),
+    HdfsGet(hdfs::Reader),
+    HdfsPut(hdfs::Writer),
+}
+
+/// An open transfer.
+pub(super) struct Transfer {
+    stream: Stream,
+    /// The bytes that are still to be sent, or expected.
+    rest: Bytes,
+}
+
+impl Transfer {
+    /// Begins to write `content` to the object `name`, or to read it from there.
+    pub async fn open(gateway: &Gateway, direction: Direction, name: &str, content: Bytes) -> Result<Self> {
+        let Options { protocol, hdfs, bucket, hadoop_user, .. } = &gateway.0;
+        let mut exchange = match protocol {
+            Protocol::S3 => gateway.s3_object(direction, name, content.len()).await?,
+            Protocol::Webhdfs => gateway.webhdfs(direction, name, content.len()).await?,
+            Protocol::Hdfs => {
+                let file = hdfs::File::new(authority(hdfs, "hdfs://")?, hadoop_user, format!("/{bucket}/{name}"));
+                let stream = match direction {
+                    Direction::Get => Stream::HdfsGet(file.open().await?),
+                    Direction::Put => Stream::HdfsPut(file.create(content.len()).await?),
+                };
+                return Ok(Self { stream, rest: content });
+            }
+        };
+        if direction == Direction::Put {
+            return Ok(Self { stream: Stream::HttpPut(exchange), rest: content });
+        }
+        exchange.expect_success().await?;
+        Ok(Self { stream: Stream::HttpGet(exchange), rest: content })
+    }
+
+    /// Moves up to `bytes` more. Downloaded bytes are verified.
+    pub async fn advance(&mut self, bytes: usize) -> Result<()> {
+        for expected in self.rest.split_to(bytes.min(self.rest.len())).chunks(READ_MAX) {
+            let received = match &mut self.stream {
+                Stream::HttpGet(exchange) => Some(exchange.read(expected.len()).await?),
+                Stream::HdfsGet(reader) => Some(reader.read(expected.len()).await?),
+                Stream::HttpPut(exchange) => exchange.write(expected).await.map(|()| None)?,
+                Stream::HdfsPut(writer) => writer.write(expected).await.map(|()| None)?,
+            };
+            ensure!(received.is_none_or(|received| received == expected), "a download returned wrong bytes");
+        }
+        Ok(())
+    }
+
+    /// Moves the remaining bytes and waits for an upload to be acknowledged.
+    pub async fn finish(mut self) -> Result<()> {
+        self.advance(usize::MAX).await?;
+        match self.stream {
+            Stream::HttpPut(mut exchange) => exchange.expect_success().await,
+            Stream::HdfsPut(writer) => writer.close().await,
+            Stream::HttpGet(_) | Stream::HdfsGet(_) => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Slow clients cost a gateway little memory and keep nobody waiting, and their downloads outlive an overwrite.
+
+use ozone_integration_tests::{Cluster, Options, run};
+use serde_json::Value;
+
+/// Runs `ozone freon slow`, which fails if any transfer does, and returns its report.
+fn slow(cluster: &Cluster, arguments: &str) -> Value {
+    let line = format!("freon slow --json {arguments}");
+    let report = run(&mut cluster.ozone(&line.split(' ').collect::<Vec<_>>()));
+    serde_json::from_str(&report).expect("a report in JSON")
+}
+
+#[test]
+fn hundreds_of_paused_transfers_hold_little_memory_and_finish() {
+    const TRANSFERS: u64 = 300;
+    // Each transfer would hold more than 1 MiB with its read-ahead, write buffers or parity. The budget is small, so that
+    // the windows of fast transfers do not hide that. Shared memory with datanodes would count as resident too.
+    let set = ["s3.memory_max=64MiB", "fs.memory_max=64MiB", "fs.cache_max=0", "datanode.local=false"];
+    let cluster = Cluster::start(Options { datanodes: 5, set: set.map(str::to_owned).into(), ..Options::processes() });
+    run(&mut cluster.ozone(&["sh", "bucket", "create", "/s3v/coded", "--replication", "rs-3-2-1024k"]));
+    for (role, load) in [
+        ("s3g", "--direction get --encrypt"),
+        ("s3g", "--direction get --bucket coded"),
+        ("s3g", "--direction put --burst 900KiB"),
+        ("s3g", "--direction put --burst 400KiB --bucket coded"),
+        ("httpfs", "--direction get --protocol webhdfs"),
+        ("httpfs", "--direction get --protocol hdfs"),
+        ("httpfs", "--direction put --protocol webhdfs --bucket web"),
+        ("httpfs", "--direction put --protocol hdfs --burst 400KiB"),
+    ] {
+        let pid = cluster.pid(role);
+        let report =
+            slow(&cluster, &format!("-n {TRANSFERS} --size 24MiB --rate 0 -d 100ms --finish 2 --pid {pid} {load}"));
+        let resident_mib = report["beside"]["resident_mib"].as_u64().expect("a number");
+        assert!(resident_mib < TRANSFERS, "{load}: {report}");
+    }
+}
+
+#[test]
+fn a_paused_download_outlives_an_overwrite_of_its_key() {
+    // The downloads pause for three times as long as the old blocks would be kept without a read lease.
+    let cluster = Cluster::start(Options { set: vec!["om.read_token_life=4s".into()], ..Options::default() });
+    std::thread::scope(|scope| {
+        for protocol in ["s3", "webhdfs", "hdfs"] {
+            let load = format!(
+                "-n 2 --size 96MiB --rate 0 -d 10s --overwrite --protocol {protocol} --bucket {protocol}-files"
+            );
+            let cluster = &cluster;
+            scope.spawn(move || assert_eq!(slow(cluster, &load)["errors"], 0));
+        }
+    });
+}
