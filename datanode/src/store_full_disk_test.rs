@@ -289,6 +289,8 @@ fn pages_that_a_full_disk_did_not_take_back_are_given_back_later() {
     let is_punched = |world: &World| world.file(&path)[8192..1 << 20].iter().all(|byte| *byte == 0);
     world.disk.faults.set_available(0);
     world.background();
+    // The second turn knows that the disk is full, and tries again at once.
+    world.background();
     world.disk.faults.clear();
     world.background();
     assert!(!is_punched(&world), "it was refused");
@@ -363,4 +365,91 @@ fn a_disk_that_fills_up_is_no_failed_one() {
             return;
         }
     }
+}
+
+/// Lets a minute pass, in which the background compacts.
+fn wait_a_minute(world: &mut World) {
+    for _ in 0..12 {
+        world.clock.advance(5_001);
+        world.settle();
+    }
+}
+
+fn segment_bytes(world: &World) -> u64 {
+    world.segments().iter().map(|path| world.disk.open(path, false).unwrap().len().unwrap()).sum()
+}
+
+#[test]
+fn deleting_part_of_a_full_disk_frees_its_space_and_writes_resume() {
+    // Size of the blocks, every how many are deleted, and whether the container is closed before.
+    for (size, every, closed) in [(64 << 10, 3, false), (64 << 10, 7, true), (4000, 3, false), (120 << 10, 2, true)] {
+        let mut world = World::new(1);
+        world.disk.mount(&World::volume_path(0), 12 << 20);
+        world.restart();
+        let data = content(block(1, 0), size);
+        let count = (0..).find(|local| world.put(block(1, *local), &data).is_err()).unwrap();
+        if closed {
+            world.close(1, 1).unwrap();
+        }
+        wait_a_minute(&mut world);
+        assert_eq!(code(world.put(block(2, 0), &data)), ErrorCode::DiskFull);
+        let full = segment_bytes(&world);
+        let deletes: Vec<_> = (0..count).step_by(every).map(|local| world.delete_later(1, local, 1, 1)).collect();
+        wait_a_minute(&mut world);
+        deletes.iter().for_each(|delete| outcome(delete).unwrap());
+        let (freed, deleted) = (full.saturating_sub(segment_bytes(&world)), (deletes.len() * size) as u64);
+        assert!(freed >= deleted * 9 / 10, "{size} {every}: {freed} of {deleted} bytes were freed");
+        world.put(block(2, 0), &data).unwrap();
+
+        world.crash();
+        for local in 0..count {
+            let expected = (!(local as usize).is_multiple_of(every)).then(|| data.to_vec());
+            assert!(world.read(block(1, local), 1, size).ok() == expected, "{size} {every}: block {local}");
+        }
+        world.check_totals();
+    }
+}
+
+#[test]
+fn deleting_everything_frees_the_active_segments_of_an_open_container() {
+    for size in [100 << 10, 500 << 10] {
+        let mut world = World::new(1);
+        let data = content(block(1, 0), size);
+        (0..50).for_each(|local| world.put(block(1, local), &data).unwrap());
+        world.delete(1, 0, 50, 1).unwrap();
+        wait_a_minute(&mut world);
+        wait_a_minute(&mut world);
+        assert!(segment_bytes(&world) < 1000, "{size}: {:?}", world.segments());
+        world.put(block(1, 50), &data).unwrap();
+        world.crash();
+        assert_eq!(world.read(block(1, 50), 1, size).unwrap(), data);
+        assert!(world.read(block(1, 49), 1, size).is_err());
+    }
+}
+
+#[test]
+fn space_deleted_earlier_is_freed_when_the_disk_fills_up() {
+    let mut world = World::new(1);
+    let data = content(block(1, 0), 100 << 10);
+    (0..20).for_each(|local| world.put(block(1, local), &data).unwrap());
+    world.delete(1, 0, 5, 1).unwrap();
+    wait_a_minute(&mut world);
+    let before = segment_bytes(&world);
+    assert!(before > 20 * (100 << 10), "not worth a rewrite while there is space");
+    world.disk.faults.set_available(20 << 20);
+    wait_a_minute(&mut world);
+    assert!(segment_bytes(&world) < before - 4 * (100 << 10));
+}
+
+#[test]
+fn a_segment_of_tombstones_is_not_rewritten_for_ever() {
+    let mut world = World::new(1);
+    world.disk.faults.set_available(20 << 20);
+    let deletes: Vec<_> = (0..4000).map(|n| world.delete_later(1, 2 * n, 1, 1)).collect();
+    wait_a_minute(&mut world);
+    deletes.iter().for_each(|delete| outcome(delete).unwrap());
+    let settled = world.segments();
+    world.delete(1, 10_000, 1, 2).unwrap();
+    wait_a_minute(&mut world);
+    assert!(settled.iter().all(|segment| world.segments().contains(segment)), "{settled:?} {:?}", world.segments());
 }

@@ -1,7 +1,8 @@
 //! Giving space back: pages of large blocks are punched out, segments without anything live are removed, sparse segments of small
 //! records are written again without what is dead.
 //!
-//! Only ended segments are removed or written again. A rewritten one stays for a while, for reads that were planned before.
+//! Only ended segments are removed or rewritten, so an active segment with much dead space is ended first. A rewritten
+//! one stays for a while, for reads that were planned before. [`super::pressure`] decides which segments are worth it.
 
 use std::io::IoSlice;
 use std::sync::Arc;
@@ -11,23 +12,22 @@ use ozone_common::env::DiskFile;
 use ozone_common::id::ContainerId;
 
 use super::lane::write_end;
-use super::record::{Header, Kind, SEGMENT_HEAD_BYTES, SegmentHead};
+pub(crate) use super::pressure::LINGER_MS;
+use super::pressure::{Action, Pressure};
+use super::queue::{Done, Job, Refused};
+use super::record::{HEADER_BYTES, Header, Kind, SEGMENT_HEAD_BYTES, SegmentHead};
 use super::row::{Body, Place};
-use crate::container::replica::{Damage, Phase, Replica};
+use crate::container::replica::{Damage, Leaving, Phase, Replica, Segment};
 use crate::container::shared::Shared;
 use crate::recover::{Expected, scan};
 use crate::volume::{DiskVolume, is_unreadable, will_pass};
 
 /// Holes punched before others get their turn.
 const HOLES_STEP: usize = 256;
-/// A segment of small records is written again where less than half of it is live and at least this much is dead.
-const DEAD_MIN: u64 = 4 << 20;
 /// Bytes written at a time.
 const WRITE_BYTES: usize = 1 << 20;
 /// Blocks moved in the index at a time: writers wait meanwhile.
 const MOVE_STEP: usize = 512;
-/// How long a rewritten segment stays.
-pub(crate) const LINGER_MS: u64 = 60_000;
 
 /// A segment that has to go.
 pub(crate) struct Doomed {
@@ -42,8 +42,22 @@ pub(crate) struct Doomed {
 pub(crate) struct Sparse {
     /// Nothing of them is live.
     pub dead: Vec<Doomed>,
-    /// They were just rewritten, and stay for reads that were planned before.
-    pub rewritten: Vec<Doomed>,
+    /// Segments that are worth rewriting.
+    pub candidates: Vec<Candidate>,
+}
+
+/// A segment that is worth rewriting.
+pub(crate) struct Candidate {
+    pub replica: Arc<Replica>,
+    pub number: u32,
+    pub segment: Segment,
+}
+
+impl Candidate {
+    /// The live part in millionths: the lower, the more space a rewrite frees per copied byte.
+    pub(crate) fn live_ppm(&self) -> u64 {
+        self.segment.row.live * 1_000_000 / self.segment.row.applied.max(1)
+    }
 }
 
 /// Punches pages of deleted blocks out, but for those of `held`. True where there are more.
@@ -77,30 +91,53 @@ pub(crate) fn punch(shared: &Shared, volume: &DiskVolume, held: Option<Container
     Ok(holes.len() == HOLES_STEP)
 }
 
-/// Finds segments of a replica with nothing live, and rewrites sparse ones, into `found`.
-///
-/// # Errors
-/// `VolumeFailed`; `DiskFull` where there is no space to rewrite one.
-pub(crate) fn tidy(
-    shared: &Shared,
+/// Adds the dead and the sparse segments of a replica to `found`, and has the lanes end active ones that will be either.
+/// `doomed` are the segments that already wait for their removal.
+pub(crate) fn survey(
+    shared: &Arc<Shared>,
     volume: &DiskVolume,
     replica: &Arc<Replica>,
+    pressure: Pressure,
+    doomed: &[Doomed],
     found: &mut Sparse,
-) -> Result<(), Error> {
-    let segments = replica.totals.lock().segments.clone();
-    for (number, segment) in segments.into_iter().filter(|(_, segment)| !segment.active) {
-        let doomed = || Doomed { replica: replica.clone(), segment: number, since_ms: shared.clock.now_ms() };
-        if segment.row.live == 0 {
-            found.dead.push(doomed());
-            continue;
-        }
-        let dead = segment.row.applied.saturating_sub(segment.row.live);
-        if !segment.paged && dead >= DEAD_MIN && segment.row.live < segment.row.applied / 2 {
-            let rewritten = rewrite(shared, volume, replica, number)?;
-            found.rewritten.extend(rewritten.then(doomed));
+) {
+    let (segments, overhead) = {
+        let totals = replica.totals.lock();
+        (totals.segments.clone(), totals.overhead.clone())
+    };
+    for (number, segment) in segments {
+        // Such a segment is marked active although no lane appends to it.
+        let is_doomed = || doomed.iter().any(|old| old.segment == number && Arc::ptr_eq(&old.replica, replica));
+        match pressure.action(&segment, overhead.get(&number).copied().unwrap_or(0)) {
+            Action::End if !is_doomed() => end_active(shared, volume, replica, segment.paged),
+            Action::End | Action::Keep => {}
+            Action::Remove => {
+                found.dead.push(Doomed { replica: replica.clone(), segment: number, since_ms: shared.clock.now_ms() });
+            }
+            Action::Rewrite => found.candidates.push(Candidate { replica: replica.clone(), number, segment }),
         }
     }
-    Ok(())
+}
+
+/// Has a lane end its active segment of a replica; the lane then asks for another survey.
+fn end_active(shared: &Arc<Shared>, volume: &DiskVolume, replica: &Arc<Replica>, paged: bool) {
+    let is_settled = {
+        let state = replica.state.lock();
+        !state.importing && !state.moving && state.leaving == Leaving::No
+    };
+    if !is_settled {
+        return;
+    }
+    let (shared, container) = (shared.clone(), replica.id);
+    let done: Done = Box::new(move |ended| match ended {
+        Err(error) if will_pass(&error) => shared.note_sparse(container),
+        Err(error) => tracing::debug!(%container, %error, "a sparse segment was not ended"),
+        Ok(()) => {}
+    });
+    let queue = if paged { &volume.bulk } else { &volume.small };
+    if let Err(Refused(job, error)) = queue.push(Job::End { replica: replica.clone(), done }) {
+        job.refuse(error);
+    }
 }
 
 /// Removes segments that nothing points to.
@@ -144,6 +181,7 @@ fn remove_one(shared: &Shared, volume: &DiskVolume, replica: &Arc<Replica>, numb
     let mut edit = volume.index.edit();
     edit.remove_segment(replica, number);
     edit.commit()?;
+    replica.totals.lock().overhead.remove(&number);
     volume.files.forget(replica.id, number);
     let path = replica.segment_path(number, segment.paged);
     let removed = volume.disk.remove_file(&path).and_then(|()| volume.disk.sync_dir(&replica.dir));
@@ -184,8 +222,19 @@ impl Output<'_> {
     }
 }
 
-/// Copies what is live of a segment into a new one and points the index there. False where the replica turned out to be damaged.
-fn rewrite(shared: &Shared, volume: &DiskVolume, replica: &Arc<Replica>, number: u32) -> Result<bool, Error> {
+/// Copies the live records of a segment into a new one, points the index there, and adds the old one to `doomed`.
+/// If the segment turns out to be damaged, the replica is quarantined instead.
+///
+/// # Errors
+/// `VolumeFailed`; `DiskFull` if there is no space for the copy.
+pub(crate) fn rewrite(
+    shared: &Shared,
+    volume: &DiskVolume,
+    candidate: &Candidate,
+    doomed: &mut Vec<Doomed>,
+) -> Result<(), Error> {
+    let (replica, number) = (&candidate.replica, candidate.number);
+    volume.make_room(shared.clock.boot(), candidate.segment.row.live)?;
     let failed = |error: std::io::Error| volume.write_error("rewrite a segment", &error);
     let file = volume.files.get(replica, number, false).map_err(failed)?;
     let expected = Expected { container: replica.id, segment: number, paged: false };
@@ -193,16 +242,14 @@ fn rewrite(shared: &Shared, volume: &DiskVolume, replica: &Arc<Replica>, number:
         Err(error) if is_unreadable(&error) => {
             let damage = Damage::of_bytes(format!("segment {number} cannot be read: {error}"));
             shared.quarantine(volume, replica, damage);
-            return Ok(false);
+            return Ok(());
         }
         found => found.map_err(failed)?,
     };
     if let Some(what) = found.damage.first() {
         shared.quarantine(volume, replica, Damage::of_bytes(what.clone()));
-        return Ok(false);
+        return Ok(());
     }
-    let live = replica.totals.lock().segments.get(&number).map_or(0, |segment| segment.row.live);
-    volume.make_room(shared.clock.boot(), live)?;
     // Active, so that nobody else looks at it.
     let target = replica.totals.lock().allocate(false, true);
     let path = replica.segment_path(target, false);
@@ -213,16 +260,25 @@ fn rewrite(shared: &Shared, volume: &DiskVolume, replica: &Arc<Replica>, number:
             replica.totals.lock().segments.remove(&target);
             let _ =
                 volume.disk.remove_file(&path).inspect_err(|error| tracing::debug!(%error, "a segment not used stays"));
-            return outcome.map(|_| false);
+            return outcome.map(drop);
         }
     };
+    // The index counts only the header of a record without payload as live.
+    let live = |(header, _): &Moved| match header.kind {
+        Kind::Put => header.end() - header.position,
+        _ => HEADER_BYTES as u64,
+    };
+    let overhead = moved.1.saturating_sub(moved.0.iter().map(live).sum());
+    replica.totals.lock().overhead.insert(target, overhead);
     switch(volume, replica, number, target, moved.0, moved.1)?;
+    // ORDER: before the manifest, for which a full disk may have no room; the removal writes the manifest again.
+    doomed.push(Doomed { replica: replica.clone(), segment: number, since_ms: shared.clock.now_ms() });
     if replica.state.lock().phase == Phase::Closed {
         shared.save_closed(volume, replica)?;
     }
     tracing::info!(container = %replica.id, from = number, to = target, bytes = moved.1, "a sparse segment was rewritten");
     metrics::counter!("ozone_datanode_segments_compacted_total").increment(1);
-    Ok(true)
+    Ok(())
 }
 
 /// A copied record, and where it was.

@@ -19,6 +19,7 @@ use ozone_common::{Error, ErrorCode};
 
 use super::edit::Edit;
 use super::plan::{Answer, Entry, Group};
+use super::pressure::small_segment_bytes;
 use super::queue::Job;
 use super::record::{Header, Kind, RECORD_ALIGN, SEGMENT_HEAD_BYTES, SegmentHead, fill_length};
 use crate::container::replica::{OpenBlock, Replica};
@@ -29,8 +30,7 @@ use crate::volume::{DiskVolume, is_full};
 const BATCH_BYTES_MAX: usize = 16 << 20;
 /// Most jobs of one batch.
 const BATCH_JOBS_MAX: usize = 1024;
-/// A segment that has reached this is ended. Small ones are rewritten whole when sparse; large ones are punched.
-const SMALL_SEGMENT_BYTES: u64 = 128 << 20;
+/// A bulk segment that has reached this is ended. For the other lane see [`small_segment_bytes`].
 const BULK_SEGMENT_BYTES: u64 = 1 << 30;
 /// Chunks not yet durable beyond this are synced, so that the sync at a block's end is short.
 const UNSYNCED_MAX: u64 = 32 << 20;
@@ -179,7 +179,7 @@ impl Lane {
     /// Makes the replica and its segment ready to be appended to.
     fn group(&mut self, replica: &Arc<Replica>) -> Result<Group, Error> {
         self.shared.make(&self.volume, replica)?;
-        let limit = if self.paged { BULK_SEGMENT_BYTES } else { SMALL_SEGMENT_BYTES };
+        let limit = if self.paged { BULK_SEGMENT_BYTES } else { small_segment_bytes(self.volume.capacity()) };
         if self.tails.get(&replica.id).is_some_and(|tail| tail.length >= limit) {
             self.end_tail(replica).inspect_err(|error| self.shared.fail(&self.volume, error))?;
         }
@@ -419,6 +419,8 @@ impl Lane {
         edit.commit()?;
         self.tails.remove(&replica.id);
         self.volume.files.forget(replica.id, number);
+        // Its dead space can be reclaimed from now on.
+        self.shared.note_sparse(replica.id);
         Ok(())
     }
 }

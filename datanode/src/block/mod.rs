@@ -7,6 +7,7 @@ pub(crate) mod edit;
 pub(crate) mod index;
 pub(crate) mod lane;
 mod plan;
+pub(crate) mod pressure;
 pub(crate) mod queue;
 pub(crate) mod read;
 pub(crate) mod record;

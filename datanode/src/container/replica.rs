@@ -114,6 +114,8 @@ pub(crate) struct Totals {
     pub next_segment: u32,
     /// `counts.used` when it was last reported.
     pub reported_used: u64,
+    /// Of segments that compaction wrote: the bytes that do not count as live although every rewrite keeps them.
+    pub overhead: BTreeMap<u32, u64>,
 }
 
 impl Totals {

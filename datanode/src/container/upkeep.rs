@@ -14,7 +14,8 @@ use super::replica::{Damage, Phase, Replica};
 use super::shared::Shared;
 use super::todo::Todo;
 use crate::block::check::{Checker, Depth};
-use crate::block::compact::{self, Doomed, LINGER_MS, Sparse};
+use crate::block::compact::{self, Candidate, Doomed, Sparse};
+use crate::block::pressure::Pressure;
 use crate::block::read::Source;
 use crate::recover::mend;
 use crate::store::CorruptBlock;
@@ -26,6 +27,8 @@ const PROBE_EVERY: Duration = Duration::from_secs(60);
 const TICK: Duration = Duration::from_secs(1);
 /// What a full disk had no room for is tried again after so long.
 const RETRY_MS: u64 = 10_000;
+/// Live bytes copied by compaction in one turn, so that closing and removing replicas do not wait long for it.
+const REWRITE_BYTES_MAX: u64 = 256 << 20;
 /// The index is flushed once its unflushed rows take this much: what a crash makes recovery scan is bounded by it.
 const INDEX_UNFLUSHED_MAX: u64 = 16 << 20;
 
@@ -40,6 +43,8 @@ pub(crate) struct Upkeep {
     /// Replicas of which a full disk had no room to give something back, and when that is tried again.
     refused: BTreeSet<ContainerId>,
     retry_ms: Option<u64>,
+    /// As of the last turn.
+    pressure: Pressure,
     /// See [`Todo::discarded`].
     discarded: Vec<(Arc<Replica>, u64)>,
     /// When the disk was last seen to take writes.
@@ -58,7 +63,18 @@ impl Upkeep {
         let sparse = here.map(|replica| replica.id).collect();
         let (closing, refused) = Default::default();
         let (doomed, discarded, probed) = (Vec::new(), Vec::new(), shared.clock.boot());
-        Self { shared, volume, closing, sparse, doomed, refused, retry_ms: None, discarded, probed }
+        Self {
+            shared,
+            volume,
+            closing,
+            sparse,
+            doomed,
+            refused,
+            retry_ms: None,
+            pressure: Pressure::None,
+            discarded,
+            probed,
+        }
     }
 
     /// Works until told to stop, or until the volume fails.
@@ -149,6 +165,12 @@ impl Upkeep {
         if is_retry {
             self.sparse.append(&mut self.refused);
         }
+        let pressure = volume.pressure();
+        if std::mem::replace(&mut self.pressure, pressure) < pressure {
+            // Dead space that was not worth a rewrite may be now.
+            let here = shared.all().into_iter().filter(|replica| replica.volume == volume.number);
+            self.sparse.extend(here.map(|replica| replica.id));
+        }
         if volume.failure().is_some() || self.sparse.is_empty() && self.doomed.is_empty() && !is_retry {
             return;
         }
@@ -158,11 +180,9 @@ impl Upkeep {
         let mut found = Sparse::default();
         for id in std::mem::take(&mut self.sparse).into_iter().filter(|id| Some(*id) != held) {
             let Some(replica) = self.here(id) else { continue };
-            if let Err(error) = compact::tidy(&shared, &volume, &replica, &mut found) {
-                self.failed(&error);
-                self.refused.insert(id);
-            }
+            compact::survey(&shared, &volume, &replica, pressure, &self.doomed, &mut found);
         }
+        self.rewrite(found.candidates);
         let punched = loop {
             match compact::punch(&shared, &volume, held) {
                 Ok(true) => {}
@@ -172,9 +192,8 @@ impl Upkeep {
         if let Err(error) = punched {
             self.failed(&error);
         }
-        let is_due = |doomed: &mut Doomed| now_ms.abs_diff(doomed.since_ms) >= LINGER_MS;
+        let is_due = |doomed: &mut Doomed| now_ms.abs_diff(doomed.since_ms) >= pressure.linger_ms();
         found.dead.extend(self.doomed.extract_if(.., is_due));
-        self.doomed.extend(found.rewritten);
         // What went, or moved to another disk volume, took its segments along.
         found.dead.retain(|doomed| shared.is_current(&doomed.replica));
         self.doomed.extend(found.dead.extract_if(.., |doomed| Some(doomed.replica.id) == held));
@@ -182,6 +201,31 @@ impl Upkeep {
             shared.fail(&volume, &error);
             // Where that was for want of room, it has another turn.
             self.doomed.extend(found.dead);
+        } else if !found.dead.is_empty() {
+            // There may be room for the rewrites that lacked it.
+            self.sparse.append(&mut self.refused);
+        }
+    }
+
+    /// Rewrites the sparsest segments first, because each one frees room for the next.
+    fn rewrite(&mut self, mut candidates: Vec<Candidate>) {
+        candidates.sort_by_key(Candidate::live_ppm);
+        let (mut copied, mut refused_bytes) = (0, u64::MAX);
+        for candidate in candidates {
+            let (id, live) = (candidate.replica.id, candidate.segment.row.live);
+            // Using the reserve stops writes; unless the volume is full, wait for the space of earlier rewrites.
+            let waits = self.pressure != Pressure::Full && live > self.volume.available() && !self.doomed.is_empty();
+            if live >= refused_bytes {
+                self.refused.insert(id);
+            } else if waits || copied >= REWRITE_BYTES_MAX || self.volume.failure().is_some() {
+                self.sparse.insert(id);
+            } else if let Err(error) = compact::rewrite(&self.shared, &self.volume, &candidate, &mut self.doomed) {
+                self.failed(&error);
+                self.refused.insert(id);
+                refused_bytes = live;
+            } else {
+                copied += live;
+            }
         }
     }
 

@@ -40,6 +40,7 @@ use tokio::sync::Semaphore;
 use self::media::media_of;
 use self::removed::Removed;
 use crate::block::index::{self, Index};
+use crate::block::pressure::Pressure;
 use crate::block::queue::Queue;
 use crate::container::todo::Todos;
 use crate::store::{Owner, VolumeConfig, VolumeReport};
@@ -250,6 +251,16 @@ impl DiskVolume {
     /// Bytes that new data may take.
     pub(crate) fn available(&self) -> u64 {
         self.available.load(Ordering::Relaxed)
+    }
+
+    /// Size of its file system in bytes.
+    pub(crate) fn capacity(&self) -> u64 {
+        self.capacity.load(Ordering::Relaxed)
+    }
+
+    /// How short of space it was at the last look.
+    pub(crate) fn pressure(&self) -> Pressure {
+        Pressure::of(self.capacity(), self.available(), self.reserved)
     }
 
     /// Bytes were appended.
