@@ -295,6 +295,8 @@ operations! {
     shard_map: GetShardMap => ShardMap(om::ShardMap);
     /// Adds a shard, which new buckets use too; for admins.
     add_shard: AddShard => ShardMap(om::ShardMap);
+    /// Reports whether the OM started on older state, without asking the SCM.
+    rollback_status: RollbackStatus => Status(om::StatusReply);
     /// Continues with the OM's current state although it is older than the cluster's; for admins.
     accept_rollback: AcceptRollback => Status(om::StatusReply);
     /// The state of the OM.

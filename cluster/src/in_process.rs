@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use ozone_common::env::Env;
 use ozone_common::peer::ClusterSecret;
+use ozone_consensus::network::Founding;
 use ozone_om::bulk::Fill;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -46,9 +47,14 @@ pub async fn init_member(
     env: &Env,
     force: bool,
 ) -> Result<String, Error> {
+    let founding = match force {
+        true => Founding::Forced,
+        false if crate::access::is_group_known(role, settings, secret, env).await? => Founding::Forbidden,
+        false => Founding::Allowed,
+    };
     let made = match role {
-        Role::Om(_) => ozone_om::init_member(&settings.om, secret, env, force).await,
-        Role::Scm(_) => ozone_scm::init_member(&settings.scm, secret, env, force).await,
+        Role::Om(_) => ozone_om::init_member(&settings.om, secret, env, founding).await,
+        Role::Scm(_) => ozone_scm::init_member(&settings.scm, secret, env, founding).await,
         _ => Err(ozone_common::Error::invalid("it belongs to no group that could be founded")),
     };
     made.map_err(|error| Error::role(role.to_string(), error.message))

@@ -57,6 +57,11 @@ impl Mark {
         batch.put(table, key, self.encode_to_vec());
     }
 
+    /// Returns whether every history that contains this mark is known to contain `other` too.
+    pub fn includes(self, other: Self) -> bool {
+        other.sequence == 0 || self.is_of_run(other) && other.sequence <= self.sequence
+    }
+
     fn is_of_run(self, other: Self) -> bool {
         (self.recovery, self.term, self.since_ms) == (other.recovery, other.term, other.since_ms)
     }
@@ -121,8 +126,7 @@ impl Timeline {
             return Ok(mark.sequence <= head.sequence);
         }
         let past: Past = read_row(view, self.0, PAST)?;
-        Ok(mark.sequence <= past.dropped_through
-            || past.runs.iter().any(|end| mark.is_of_run(*end) && mark.sequence <= end.sequence))
+        Ok(mark.sequence <= past.dropped_through || past.runs.iter().any(|end| end.includes(mark)))
     }
 
     /// Makes the command with this stamp the latest mark.

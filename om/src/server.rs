@@ -97,8 +97,13 @@ pub fn init(config: &Config, secret: &ClusterSecret, env: &Env) -> Result<(), Er
 ///
 /// # Errors
 /// As [`network::init`].
-pub async fn init_member(config: &Config, secret: &ClusterSecret, env: &Env, force: bool) -> Result<String, Error> {
-    network::init(&member_config(config, config.rpc_bind.clone()), secret, env, force).await
+pub async fn init_member(
+    config: &Config,
+    secret: &ClusterSecret,
+    env: &Env,
+    founding: network::Founding,
+) -> Result<String, Error> {
+    network::init(&member_config(config, config.rpc_bind.clone()), secret, env, founding).await
 }
 
 /// Makes this stopped member the only voter of its group; see [`network::recover`].

@@ -88,7 +88,7 @@ struct Datanode {
 impl Status {
     async fn fetch(at: &Connection) -> Result<Self> {
         let report = at.client.scm()?.rollback_status(&at.context(), scm::RollbackStatus {}).await?;
-        let (om_behind, om_error) = match at.client.om_status(&at.context(), om::Status {}).await {
+        let (om_behind, om_error) = match at.client.rollback_status(&at.context(), om::RollbackStatus {}).await {
             Ok(status) => (status.behind, None),
             Err(error) => (String::new(), Some(error.to_string())),
         };

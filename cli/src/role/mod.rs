@@ -26,7 +26,7 @@ pub struct RoleArgs {
     /// Prepare an empty folder to found the group, or to join it if a configured member has one, and exit (om, scm)
     #[arg(long, conflicts_with = "bootstrap")]
     init: bool,
-    /// With --init: found the group now, even if configured members are unreachable and may have one
+    /// With --init: found the group now, even if unreachable members may have one or the cluster remembers one
     #[arg(long, requires = "init")]
     force: bool,
     /// Make this stopped member the only voter of its group after the others lost their data, and exit (om, scm)

@@ -162,21 +162,41 @@ pub(super) async fn negotiate(
     Ok(founder)
 }
 
+/// Whether `--init` may lead to a new group.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Founding {
+    /// Another role of the cluster remembers a group, so this member may only join it.
+    Forbidden,
+    /// A group may be founded if no configured member has one.
+    Allowed,
+    /// The admin wants a new group unless a reachable member has one.
+    Forced,
+}
+
 /// Initializes a member's folder and returns a sentence that tells the admin what happens next.
 ///
 /// A folder that belongs to a member is not changed. A group is founded at once only if no other member is configured,
-/// or with `force` if no reachable member has a group.
+/// or with [`Founding::Forced`] if no reachable member has a group.
 ///
 /// # Errors
-/// The folder belongs to another cluster or role, a member refuses the cluster secret, or the disk fails.
-pub async fn init(config: &MemberConfig, secret: &ClusterSecret, env: &Env, force: bool) -> Result<String> {
+/// The folder belongs to another cluster or role, founding is forbidden and no member has the group, a member refuses
+/// the cluster secret, or the disk fails.
+pub async fn init(config: &MemberConfig, secret: &ClusterSecret, env: &Env, founding: Founding) -> Result<String> {
     let (folder, role) = (&config.folder, config.label());
     if identity::load(env, folder, &role, secret.cluster)?.is_some() {
         return Ok(format!("`{}` already belongs to an {role} and was not changed", folder.display()));
     }
     let answers = survey(&config.me(ClientId::random(&*env.rng), secret, env), &config.members).await?;
     let existing = answers.iter().find(|(_, answer)| matches!(answer, Answer::InGroup { .. }));
-    if existing.is_none() && (force || answers.is_empty()) {
+    if existing.is_none() && founding == Founding::Forbidden {
+        return Err(Error::invalid(format!(
+            "this cluster already has an {role} group, and no configured member answers for it; `{}` was not changed. \
+             Restore the {role}'s data directory, or start its other members and join them with --bootstrap. If all \
+             of its data is lost, repeat with --force",
+            folder.display()
+        )));
+    }
+    if existing.is_none() && (founding == Founding::Forced || answers.is_empty()) {
         identity::found(env, folder, &role, secret.cluster)?;
         return Ok(format!("founded a new {role} group in `{}`", folder.display()));
     }

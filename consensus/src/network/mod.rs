@@ -21,6 +21,6 @@ mod server;
 mod snapshot;
 
 pub use admin::administer;
-pub use init::{init, recover};
+pub use init::{Founding, init, recover};
 pub use member::{Beginning, Member, MemberConfig, check_address};
 pub use server::Service;

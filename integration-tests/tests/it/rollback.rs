@@ -179,3 +179,16 @@ fn ozone_dev_starts_on_an_older_om_and_serves_reads() {
     run(&mut shell(&cluster, "admin rollback accept om --yes"));
     run(&mut shell(&cluster, "freon ockg -n 5 -p later"));
 }
+
+#[test]
+fn init_founds_no_group_that_the_other_manager_remembers() {
+    let mut it = Rollback::prepare();
+    for role in [OM, SCM] {
+        let members = it.members(role);
+        it.damage(&members, Damage::Wiped);
+        assert!(!it.command(&members[0], &["--init"]).status().unwrap().success());
+        assert!(it.stderr(&members[0]).contains("this cluster already has an"), "{}", it.stderr(&members[0]));
+        it.restore(&members);
+        it.write("new");
+    }
+}

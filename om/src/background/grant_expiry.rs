@@ -45,7 +45,7 @@ pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdo
 }
 
 pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {
-    if !om.log.state().leader {
+    if !om.may_work().await {
         return Ok(Step::Idle);
     }
     let now_ms = om.now_ms();

@@ -121,7 +121,7 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &Mutex<Pass>) -> Result<S
     let limits = [om.config.lease_hard_limit, om.config.upload_life, om.config.trash_interval];
     let idle = limits.iter().map(|limit| limit.as_millis()).filter(|ms| *ms != 0).min().map_or(Step::Idle, Step::After);
     let mut pass = std::mem::replace(&mut *progress.lock(), Pass::START);
-    if !om.log.state().leader {
+    if !om.may_work().await {
         return Ok(idle);
     }
     let (time, store, config) = (om.time(), om.log.store(), om.config.clone());

@@ -53,7 +53,7 @@ pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken
 }
 
 pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &mut Progress) -> Result<Step, Error> {
-    if !om.log.state().leader {
+    if !om.may_work().await {
         *progress = Progress::default();
         return Ok(Step::Idle);
     }

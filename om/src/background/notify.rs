@@ -251,7 +251,7 @@ impl Teller {
 
     /// Tells the next events of some buckets.
     pub(crate) async fn step<L: Log>(&mut self, om: &Om<L>) -> Result<Step, Error> {
-        if !om.log.state().leader {
+        if !om.may_work().await {
             self.pauses.clear();
             return Ok(Step::Idle);
         }

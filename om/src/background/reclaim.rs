@@ -41,7 +41,7 @@ pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdo
 }
 
 pub(crate) async fn step<L: Log>(om: &Om<L>, commands: u32) -> Result<Step, Error> {
-    if !om.log.state().leader {
+    if !om.may_work().await {
         return Ok(Step::Idle);
     }
     let work = [

@@ -165,6 +165,7 @@ pub fn needs(op: &Op) -> Result<Vec<Need>, Error> {
         | Op::GetShardMap(_)
         | Op::AddShard(_)
         | Op::AcceptRollback(_)
+        | Op::RollbackStatus(_)
         | Op::Group(_) => Ok(Vec::new()),
     }
 }

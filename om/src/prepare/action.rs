@@ -317,7 +317,7 @@ pub fn of(op: &Op) -> (Action, Resource) {
         Op::ChangeIdentity(r) => (Action::ChangeIdentity, Resource::Identity(r.name.clone())),
         Op::ListIdentities(_) => (Action::ListIdentities, Resource::Cluster),
         Op::ChangeTenantUser(r) => (Action::ChangeTenantUser, Resource::Identity(format!("{}${}", r.tenant, r.user))),
-        Op::Status(_) => (Action::Status, Resource::Cluster),
+        Op::Status(_) | Op::RollbackStatus(_) => (Action::Status, Resource::Cluster),
         Op::GetShardMap(_) => (Action::GetShardMap, Resource::Cluster),
         Op::AcceptRollback(_) => (Action::AcceptRollback, Resource::Cluster),
         Op::AddShard(_) => (Action::AddShard, Resource::Cluster),

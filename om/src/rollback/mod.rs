@@ -16,6 +16,7 @@ use metrics::gauge;
 use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_consensus::timeline::Mark;
+use ozone_proto::consensus::v1::LogMark;
 use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -68,6 +69,8 @@ struct Exchange {
     covered: u64,
     /// The mark that the SCM last returned, if the timeline contains it.
     verified: Option<Mark>,
+    /// The datanodes' marks that the SCM last returned, if the timeline contains them.
+    witnessed_verified: Vec<LogMark>,
     /// Whether the SCM holds the latest checkpoint.
     is_recorded: bool,
     /// Whether no datanode had presented its marks to the SCM yet.
@@ -155,6 +158,11 @@ impl<L: Log> Om<L> {
         self.fence.refuse_if_behind()
     }
 
+    /// Returns whether background work may change the state: this member leads and is not behind.
+    pub(crate) async fn may_work(&self) -> bool {
+        self.log.state().leader && self.admit_change().await.is_ok()
+    }
+
     /// Refuses to issue block ids unless the marks were compared and neither manager is behind.
     pub(crate) async fn admit_allocation(&self) -> Result<(), Error> {
         if self.fence.is_unknown() {
@@ -226,8 +234,9 @@ impl<L: Log> Om<L> {
         let request = scm::CompareMarks {
             marks: Some(scm::Marks { om: head.into(), ..seen.into() }),
             om_verified: exchange.verified.filter(|_| state.leader).and_then(Into::into),
+            witnessed_verified: exchange.witnessed_verified.clone(),
         };
-        let reply = match self.scm.call(scm_request::Op::CompareMarks(request)).await {
+        let reply = match self.scm.call(scm_request::Op::CompareMarks(request.clone())).await {
             Ok(scm_response::Op::MarksCompared(reply)) => reply,
             Ok(_) => return Err(unexpected("CompareMarks")),
             // An SCM of an earlier release keeps no marks.
@@ -240,18 +249,26 @@ impl<L: Log> Om<L> {
         self.log.read_barrier().await?;
         let (view, marks) = (self.log.store(), reply.marks.unwrap_or_default());
         let held = Mark::from(marks.om);
-        let latest = TIMELINE.head(&*view).map_err(|error| store(&error))?;
-        // The delete sequence is the only evidence in an SCM that an earlier release left.
-        let is_current = TIMELINE.contains(&*view, held).map_err(|error| store(&error))?
-            && (latest.sequence == 0 || reply.om_delete_sequence <= latest.sequence);
+        let mut missing = Vec::new();
+        for mark in reply.om_witnessed.iter().map(|mark| Mark::from(Some(*mark))).chain([held]) {
+            if !TIMELINE.contains(&*view, mark).map_err(|error| store(&error))? {
+                missing.push(mark);
+            }
+        }
+        // An SCM that an earlier release left has no mark, only the position of the last delete. The leader's checkpoint
+        // is newer than any delete that its history handed over; a follower's may not be.
+        let lacks_deletes = state.leader && held.sequence == 0 && reply.om_delete_sequence > head.sequence;
+        let is_current = missing.is_empty() && !lacks_deletes;
+        let lost = missing.into_iter().fold(held, Mark::later);
         exchange.verified = is_current.then_some(held);
-        exchange.is_recorded = is_current && held.later(head) == held;
+        exchange.is_recorded = is_current && held.later(head) == held && reply.om_witnessed.is_empty();
+        exchange.witnessed_verified = if is_current { reply.om_witnessed } else { Vec::new() };
         exchange.datanodes_pending = reply.datanodes_pending;
         if reply.scm_behind.is_empty() {
             self.fence.scm.raise(marks.into());
         }
         self.fence.conclude(match is_current {
-            false => Verdict::Behind { lost: held, sequence: held.sequence.max(reply.om_delete_sequence) },
+            false => Verdict::Behind { lost, sequence: lost.sequence.max(reply.om_delete_sequence) },
             true if reply.scm_behind.is_empty() => Verdict::Current,
             true => Verdict::ScmBehind(reply.scm_behind),
         });

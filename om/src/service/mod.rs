@@ -327,8 +327,9 @@ impl<L: Log> Om<L> {
             Op::Status(_) => self.status().await,
             Op::AcceptRollback(_) => {
                 self.accept_rollback().await?;
-                self.status().await
+                Ok(reply(om_response::Op::Status(self.own_status()?)))
             }
+            Op::RollbackStatus(_) => Ok(reply(om_response::Op::Status(self.own_status()?))),
             Op::GetShardMap(_) => self.shard_map().await,
             Op::AddShard(_) => self.change(context, Command::AddShard).await,
             Op::Group(command) => Ok(reply(om_response::Op::Group(self.log.administer(command).await?))),

@@ -56,8 +56,10 @@ async fn an_older_om_reads_but_changes_and_frees_nothing() {
     let it = older().await;
     assert_behind(&create_volume(&it).await.unwrap_err(), "OM");
     assert_behind(&acquire(&it).await.unwrap_err(), "OM");
-    assert_behind(&purge(&it).await.unwrap_err(), "OM");
-    assert!(it.scm.deletes.lock().is_empty());
+    let applied = it.om.log.state().applied;
+    assert_eq!(purge(&it).await.unwrap(), Step::Idle);
+    assert_eq!(it.om.log.state().applied, applied, "not even a grant expires");
+    assert_behind(&it.om.admit_deletes().await.unwrap_err(), "OM");
     it.get("first", false).await.unwrap();
 }
 
@@ -72,6 +74,15 @@ async fn an_older_om_stays_behind_after_it_has_overtaken_the_mark() {
     }
     it.scm.down.store(false, Ordering::SeqCst);
     assert_behind(&purge(&it).await.unwrap_err(), "OM");
+    assert_behind(&create_volume(&it).await.unwrap_err(), "OM");
+    assert!(it.scm.deletes.lock().is_empty());
+}
+
+#[tokio::test]
+async fn a_mark_that_only_a_datanode_holds_fences_the_om() {
+    let it = older().await;
+    let lost = it.scm.marks.lock().take().unwrap().marks.unwrap().om;
+    *it.scm.marks.lock() = Some(scm::MarksCompared { om_witnessed: lost.into_iter().collect(), ..Default::default() });
     assert_behind(&create_volume(&it).await.unwrap_err(), "OM");
 }
 

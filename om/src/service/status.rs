@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use super::{Om, reply};
 use crate::core::ShardMap;
 use crate::log::Log;
+use crate::tables::marks;
 
 /// How long an answer of the SCM about safe mode is good.
 const FRESH_MS: u64 = 200;
@@ -23,20 +24,29 @@ pub(super) struct Writable(Mutex<Option<(u64, Option<String>)>>);
 
 impl<L: Log> Om<L> {
     pub(super) async fn status(&self) -> Result<Bytes, Error> {
-        let behind = self.fence.behind();
-        let obstacle = if behind.is_some() { behind.clone() } else { self.obstacle().await };
+        let obstacle = match self.fence.behind() {
+            Some(cause) => Some(cause),
+            None => self.obstacle().await,
+        };
+        let (writable, writable_reason) = (obstacle.is_none(), obstacle.unwrap_or_default());
+        Ok(reply(Op::Status(om::StatusReply { writable, writable_reason, ..self.own_status()? })))
+    }
+
+    /// Returns the parts of the status that need no call to the SCM.
+    pub(super) fn own_status(&self) -> Result<om::StatusReply, Error> {
         let state = self.log.state();
-        Ok(reply(Op::Status(om::StatusReply {
+        let scm_mark = marks::scm(&*self.log.store()).map_err(|error| crate::error::store(&error))?;
+        Ok(om::StatusReply {
             cluster: Bytes::copy_from_slice(self.cluster.as_bytes()),
-            behind: behind.unwrap_or_default(),
+            behind: self.fence.behind().unwrap_or_default(),
+            knows_scm: scm_mark != marks::ScmMark::default(),
             term: state.term,
             applied: state.applied,
             leader: state.leader,
             members: state.members,
             shard_map_version: self.shards()?.version(),
-            writable: obstacle.is_none(),
-            writable_reason: obstacle.unwrap_or_default(),
-        })))
+            ..Default::default()
+        })
     }
 
     /// Which shards there are, as applied here.

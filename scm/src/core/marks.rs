@@ -71,6 +71,10 @@ pub(super) fn change(view: &dyn Read, stamp: Stamp, change: MarkChange) -> Resul
             if stored.later(mark) != stored {
                 marks::put_om(&mut rows, mark);
             }
+            // The older OM may have queued other deletes under positions that the lost history had already used.
+            if mark.recovery > stored.recovery {
+                Sequence::OmDelete.set(&mut rows, 0);
+            }
         }
         MarkChange::RecordNodes(nodes) => {
             for progress in nodes {

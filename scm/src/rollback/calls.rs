@@ -4,6 +4,7 @@ use bytes::Bytes;
 use metrics::counter;
 use ozone_common::{Error, Result};
 use ozone_consensus::timeline::Mark;
+use ozone_proto::consensus::v1::LogMark;
 use ozone_proto::convert::container_id;
 use ozone_proto::scm::v1::{self as wire, ScmResponse, scm_response};
 use prost::Message;
@@ -14,7 +15,7 @@ use crate::core::Command;
 use crate::core::marks::{HighWater, MarkChange};
 use crate::executor::address;
 use crate::scm::{Scm, storage};
-use crate::tables::marks::TIMELINE;
+use crate::tables::marks::{self, TIMELINE};
 use crate::tables::sequence::Sequence;
 use crate::tables::{container, node};
 
@@ -40,13 +41,15 @@ pub(crate) async fn compare(scm: &Scm, request: &wire::CompareMarks) -> Result<w
     scm.log.read_barrier().await?;
     observe(scm, Witness::Om, Evidence::of(request.marks));
     let scm_behind = behind(scm).await?;
+    let om_witnessed: Vec<LogMark> = {
+        let unverified = &mut scm.witnesses.0.lock().om_unverified;
+        unverified.retain(|_, mark| !request.witnessed_verified.iter().any(|verified| *mark == Some(*verified).into()));
+        unverified.values().filter_map(|mark| (*mark).into()).collect()
+    };
     let (stored, offered) = (current_marks(scm)?.om, Mark::from(request.marks.and_then(|marks| marks.om)));
     // The OM has verified that its history contains the stored mark, so the offered one continues that history.
-    if scm_behind.is_none()
-        && request.om_verified.is_some()
-        && request.om_verified == stored
-        && offered != stored.into()
-    {
+    let is_continued = request.om_verified.is_some() && request.om_verified == stored && om_witnessed.is_empty();
+    if scm_behind.is_none() && is_continued && offered != stored.into() {
         scm.log.propose(None, Command::Marks(MarkChange::RecordOm(offered))).await?;
     }
     Ok(wire::MarksCompared {
@@ -54,6 +57,7 @@ pub(crate) async fn compare(scm: &Scm, request: &wire::CompareMarks) -> Result<w
         om_delete_sequence: Sequence::OmDelete.last(&*scm.log.store()).map_err(storage)?,
         scm_behind: scm_behind.unwrap_or_default(),
         datanodes_pending,
+        om_witnessed,
     })
 }
 
@@ -67,7 +71,9 @@ pub(crate) async fn status(scm: &Scm) -> Result<wire::RollbackReport> {
         datanodes.push(wire::RolledBackNode { address, detected_ms: mark.rolled_back_ms });
     }
     let affected = scm.witnesses.0.lock().affected.clone();
+    let is_om_witnessed = !scm.witnesses.0.lock().om_unverified.is_empty();
     Ok(wire::RollbackReport {
+        knows_om: is_om_witnessed || marks::om(&*store).map_err(storage)?.sequence != 0,
         unrecorded_containers: count_unrecorded(scm, !scm_behind.is_empty()).await?,
         scm_behind,
         datanodes,

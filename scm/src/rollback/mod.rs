@@ -12,6 +12,7 @@ pub(crate) mod monitor;
 #[cfg(test)]
 mod rollback_test;
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -84,8 +85,9 @@ struct State {
     ahead: BTreeMap<Witness, Evidence>,
     /// The latest marks of each datanode that supports them, with the run of its process.
     nodes: BTreeMap<DatanodeId, (NodeMarks, [u8; 16])>,
-    /// The latest mark of the OM that a datanode has presented.
-    om: Mark,
+    /// Marks of the OM that datanodes registered with, until the OM has verified that its history contains them. They
+    /// are not merged with the stored mark, because a restored OM can overtake them.
+    om_unverified: BTreeMap<DatanodeId, Mark>,
     /// A lower bound of the container sequence, which saves reading it for each report.
     container_floor: u64,
     /// The cause, while the SCM is known to be behind rather than lagging.
@@ -114,7 +116,12 @@ pub(crate) fn observe(scm: &Scm, witness: Witness, evidence: Evidence) {
     }
     let mut state = scm.witnesses.0.lock();
     let known = state.ahead.entry(witness).or_default();
-    *known = Evidence { seen: evidence.seen.merge(known.seen), term: known.term.max(evidence.term) };
+    // A datanode's term starts again with each accepted rollback.
+    let term = match evidence.seen.mark.recovery.cmp(&known.seen.mark.recovery) {
+        Ordering::Greater => evidence.term,
+        Ordering::Equal | Ordering::Less => known.term.max(evidence.term),
+    };
+    *known = Evidence { seen: evidence.seen.merge(known.seen), term };
     scm.leadership.suspend(true);
 }
 
@@ -125,8 +132,11 @@ pub(crate) fn observe_report(scm: &Scm, node: DatanodeId, report: &NodeReport) {
     if let Some(marks) = report.marks {
         evidence = Evidence { term: marks.scm_term, ..Evidence::of(marks.marks) };
         let incarnation = scm.seen.lock().nodes.get(node).map(|seen| seen.incarnation);
+        let om = Mark::from(marks.marks.and_then(|marks| marks.om));
+        let is_stored = || marks::om(&*scm.log.store()).is_ok_and(|stored| stored.includes(om));
+        let is_unverified = report.register.is_some() && !is_stored();
         let mut state = scm.witnesses.0.lock();
-        state.om = state.om.later(marks.marks.and_then(|marks| marks.om).into());
+        state.om_unverified.extend(is_unverified.then_some((node, om)));
         state.nodes.extend(incarnation.map(|incarnation| (node, (marks, incarnation))));
     } else if container <= scm.witnesses.0.lock().container_floor {
         return;
@@ -193,15 +203,14 @@ pub(crate) async fn require_current(scm: &Scm) -> Result<()> {
     }
 }
 
-/// Returns the SCM's own marks, and the latest mark of the OM that it or a datanode has seen.
+/// Returns the SCM's own marks, and its stored mark of the OM.
 pub(crate) fn current_marks(scm: &Scm) -> Result<Marks> {
     let store = scm.log.store();
     let store = store.snapshot();
-    let witnessed = scm.witnesses.0.lock().om;
     let read = || {
         Ok(Marks {
             scm: TIMELINE.head(&*store)?.into(),
-            om: marks::om(&*store)?.later(witnessed).into(),
+            om: marks::om(&*store)?.into(),
             container: Sequence::Container.last(&*store)?,
             delete_transaction: Sequence::DeleteTransaction.last(&*store)?,
         })

@@ -102,7 +102,8 @@ impl Monitor {
         let (marks, mut is_any_sent) = (current_marks(&self.scm)?, false);
         for (node, stream) in self.scm.queues.nodes() {
             let state = self.scm.witnesses.0.lock();
-            // A datanode that has seen more than this SCM must keep its marks.
+            // A datanode must keep the marks that a manager is not known to have reached.
+            let marks = Marks { om: marks.om.filter(|_| !state.om_unverified.contains_key(&node)), ..marks };
             let is_due = state.ahead.is_empty()
                 && state.nodes.contains_key(&node)
                 && self.sent.get(&node) != Some(&(stream, marks));

@@ -19,6 +19,7 @@ use crate::log::Wakeups;
 use crate::log_test::LocalLog;
 use crate::scm::Scm;
 use crate::server;
+use crate::tables::sequence::Sequence;
 use crate::tables::{TABLES, marks};
 use crate::test_support::{Caller, DEADLINE, config, empty_report, open_with, registration, secret, until};
 
@@ -171,23 +172,40 @@ async fn an_accepted_rollback_reuses_no_id_and_blocks_no_delete() {
 async fn the_mark_of_the_om_is_replaced_only_by_an_om_that_verified_it() {
     let it = Fixture::start(empty_store()).await;
     let mark = |sequence| Some(LogMark { sequence, ..Default::default() });
-    let compare = async |om, om_verified| {
-        let request = wire::CompareMarks { marks: Some(wire::Marks { om, ..Default::default() }), om_verified };
-        super::calls::compare(&it.scm, &request).await.unwrap().marks.unwrap().om
+    let compare = async |om, om_verified, witnessed: Option<LogMark>| {
+        let (marks, witnessed_verified) =
+            (Some(wire::Marks { om, ..Default::default() }), witnessed.into_iter().collect());
+        let reply =
+            super::calls::compare(&it.scm, &wire::CompareMarks { marks, om_verified, witnessed_verified }).await;
+        reply.map(|reply| (reply.marks.unwrap().om, reply.om_witnessed.first().copied())).unwrap()
     };
-    assert_eq!(compare(mark(5), None).await, mark(0));
-    assert_eq!(compare(mark(5), mark(0)).await, mark(5));
-    assert_eq!(compare(mark(9), mark(4)).await, mark(5));
-    assert_eq!(compare(mark(9), mark(5)).await, mark(9));
+    assert_eq!(compare(mark(5), None, None).await, (mark(0), None));
+    assert!(!it.status().await.knows_om);
+    assert_eq!(compare(mark(5), mark(0), None).await, (mark(5), None));
+    assert_eq!(compare(mark(9), mark(4), None).await, (mark(5), None));
+    assert_eq!(compare(mark(9), mark(5), None).await, (mark(9), None));
+    assert!(it.status().await.knows_om);
 
-    let mut node = it.join(1, 1, NodeReport { marks: Some(wire::NodeMarks::default()), ..empty_report() }).await;
-    let sent = tokio::time::timeout(DEADLINE, node.commands.message()).await.unwrap().unwrap().unwrap().command;
-    let Some(node_command::Command::Marks(sent)) = sent else { panic!("{sent:?}") };
-    assert_eq!(sent.om, mark(9));
+    let next_mark = async |node: &mut Datanode| {
+        let sent = tokio::time::timeout(DEADLINE, node.commands.message()).await.unwrap().unwrap().unwrap().command;
+        let Some(node_command::Command::Marks(sent)) = sent else { panic!("{sent:?}") };
+        sent.om
+    };
+    // This mark is of a history that the OM has overtaken, so only the OM can tell whether it contains it.
+    let other = Some(LogMark { term: 1, sequence: 7, ..Default::default() });
+    let marks = wire::NodeMarks { marks: Some(wire::Marks { om: other, ..Default::default() }), ..Default::default() };
+    let mut node = it.join(1, 1, NodeReport { marks: Some(marks), ..empty_report() }).await;
+    assert_eq!(next_mark(&mut node).await, None, "the datanode keeps its mark");
+    assert_eq!(compare(mark(12), mark(9), None).await, (mark(9), other));
+    assert_eq!(compare(mark(12), mark(9), other).await, (mark(12), None));
+    while next_mark(&mut node).await != mark(12) {}
 
-    let marks = wire::NodeMarks { marks: Some(wire::Marks { om: mark(20), ..sent }), ..Default::default() };
-    let _ahead = it.join(2, 1, NodeReport { marks: Some(marks), ..empty_report() }).await;
-    assert_eq!(compare(mark(12), mark(9)).await, mark(20), "a datanode has seen more of the OM than the SCM stored");
+    it.om
+        .call(scm_request::Op::QueueDeletes(wire::QueueDeletes { om_sequence: 11, ..Default::default() }))
+        .await
+        .unwrap();
+    compare(Some(LogMark { recovery: 1, sequence: 99, ..Default::default() }), mark(12), None).await;
+    assert_eq!(Sequence::OmDelete.last(&*it.scm.log.store()).unwrap(), 0, "no queued delete is taken for a repeat");
 }
 
 #[tokio::test]
