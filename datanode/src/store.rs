@@ -20,6 +20,7 @@
 mod open;
 mod replicas;
 mod report;
+mod restore;
 mod writer;
 
 use std::path::{Path, PathBuf};
@@ -44,7 +45,7 @@ use crate::block::queue::{Done, Job, Queue, Refused};
 use crate::block::read::Plan;
 use crate::block::row::TABLES;
 use crate::container::balancer::Balancer;
-use crate::container::replica::{self, Leaving, OpenState, Phase, Replica, State, WriterState};
+use crate::container::replica::{self, Leaving, OpenState, Phase, Replica, State};
 use crate::container::scanner::Scanner;
 use crate::container::shared::Shared;
 use crate::container::watch;
@@ -398,16 +399,7 @@ impl Store {
     pub fn open_block(&self, open: OpenBlock<'_>) -> Result<Writer, Error> {
         let OpenBlock { block, epoch, new, durability } = open;
         let (replica, volume) = self.place(block, epoch, new, 0)?;
-        let state = OpenState {
-            submitted: 0,
-            crc: 0,
-            ended: false,
-            written: 0,
-            failed: None,
-            fenced: None,
-            writer: WriterState::Present,
-            grown_ms: self.shared.clock.now_ms(),
-        };
+        let state = OpenState::new(self.shared.clock.now_ms());
         let open = Arc::new(replica::OpenBlock { id: block, epoch, durability, state: Mutex::new(state) });
         {
             let (mut state, _) = take_id(&replica, &volume, block, epoch)?;
@@ -533,6 +525,13 @@ impl Store {
         done: impl FnOnce(Result<(), Error>) + Send + 'static,
     ) {
         let is_certain = self.shared.was_complete(opened_ms) && !self.shared.has_removed(container);
+        let is_member = members.iter().any(|member| member[..] == self.shared.datanode.as_bytes()[..]);
+        if !members.is_empty()
+            && !is_member
+            && let Some(replica) = self.shared.get(container)
+        {
+            replica.state.lock().is_dropped = true;
+        }
         let members = if is_certain { members } else { &[] };
         done(self.begin_close(container, epoch, members));
     }

@@ -5,7 +5,7 @@ use ozone_common::ErrorCode;
 use ozone_common::checksum::windows;
 
 use crate::container::replica::Damage;
-use crate::store::{BlockPage, Durability, NewReplica, OpenBlock, PutSmall, Read, ReplicaState, Standing};
+use crate::store::{BlockPage, Durability, NewReplica, OpenBlock, PutSmall, Read, ReplicaState, Standing, StoredBlock};
 use crate::store_world::{World, answer, block, code, container, content, outcome};
 
 /// A closed replica of container 1 with blocks of all kinds.
@@ -70,15 +70,8 @@ fn a_copy_block_by_block_has_the_digest_of_its_source() {
         copy.settle();
         let (was, is) = (source.report(1).unwrap(), copy.report(1).unwrap());
         assert_eq!((is.state, is.digest, is.block_count), (ReplicaState::Closed, was.digest, was.block_count));
-        let mut first = 0;
-        for mut page in pages(&source, limit) {
-            let to = page.next.unwrap_or(u32::MAX);
-            assert!(copy.store().matches(container(1), first, to, &page).unwrap());
-            if page.blocks.pop().is_some() {
-                assert!(!copy.store().matches(container(1), first, to, &page).unwrap(), "one more is here");
-            }
-            first = to;
-        }
+        assert_eq!(pages(&copy, limit), pages(&source, limit));
+        assert_eq!((is.deleted_count, is.block_ids), (53, was.block_ids));
         copy.crash();
         assert_eq!(copy.report(1).unwrap().digest, was.digest);
         copy.check_totals();
@@ -350,4 +343,90 @@ fn another_replica_may_begin_the_moment_one_is_removed() {
     world.store().remove(container(1), move |removed| at_the_end(removed.map(|()| shared.places(container(1)).len())));
     world.settle();
     assert_eq!(outcome(&places).unwrap(), 1);
+}
+
+/// Adds a block to the closed replica in chunks of 1 MiB. Without `finish` the attempt is interrupted.
+fn restore(world: &mut World, local: u32, epoch: u32, data: &Bytes, finish: bool) {
+    let (told, done) = answer();
+    world.store().discard_attempt(block(1, local), done);
+    world.settle();
+    outcome(&told).unwrap();
+    if data.len() <= 1 << 20 && finish {
+        let stored = StoredBlock { block: block(1, local), epoch, length: data.len() as u32, crc32c: 0 };
+        let (told, done) = answer();
+        world.store().restore_whole(&stored, windows(data), data.clone(), done);
+        world.settle();
+        return outcome(&told).unwrap();
+    }
+    let mut writer = world.store().restore_block(block(1, local), epoch).unwrap();
+    for at in (0..data.len()).step_by(1 << 20) {
+        world.append(&mut writer, at, data.slice(at..data.len().min(at + (1 << 20)))).unwrap();
+    }
+    if finish {
+        world.finish(writer, data.len()).unwrap();
+    }
+}
+
+#[test]
+fn restored_blocks_supersede_discarded_attempts_and_older_epochs_also_after_recovery() {
+    // Block, epoch and length.
+    let wanted = [(1, 1, 3 << 20), (2, 2, 2 << 20), (3, 2, 900), (4, 1, 300_000), (5, 1, 3 << 20), (6, 2, 3 << 20)];
+    let data = |local, length| content(block(1, local), length);
+    let mut reference = World::new(1);
+    reference.delete(1, 9, 1, 1).unwrap();
+    reference.close(1, 2).unwrap();
+    wanted.iter().for_each(|&(local, epoch, length)| restore(&mut reference, local, epoch, &data(local, length), true));
+    let reference = reference.report(1).unwrap();
+
+    for (seed, recover) in (2..).zip([World::settle, World::kill, World::crash, World::lose_index]) {
+        let mut world = World::new(seed);
+        for local in [1, 2, 4] {
+            let mut writer = world.open_block(block(1, local), 1).unwrap();
+            world.append(&mut writer, 0, data(local, 2 << 20)).unwrap();
+            if local == 2 { world.finish(writer, 2 << 20).unwrap() } else { writer.abandon() }
+        }
+        world.put(block(1, 3), &data(3, 1000)).unwrap();
+        world.put(block(1, 6), &data(6, 1000)).unwrap();
+        world.delete(1, 9, 1, 1).unwrap();
+        world.close(1, 2).unwrap();
+        world.settle();
+        restore(&mut world, 5, 1, &data(5, 2 << 20), false);
+        recover(&mut world);
+        wanted.iter().for_each(|&(local, epoch, length)| restore(&mut world, local, epoch, &data(local, length), true));
+        for _ in 0..2 {
+            let report = world.report(1).unwrap();
+            assert_eq!((report.state, report.block_count, report.deleted_count), (ReplicaState::Closed, 6, 1));
+            assert_eq!((report.digest, report.block_ids), (reference.digest, reference.block_ids), "seed {seed}");
+            for (local, epoch, length) in wanted {
+                assert!(world.read(block(1, local), epoch, length).unwrap() == data(local, length), "block {local}");
+            }
+            world.check_totals();
+            recover(&mut world);
+        }
+    }
+}
+
+#[test]
+fn a_deleted_block_is_not_restored_and_an_open_replica_is_not_merged_into() {
+    let mut world = filled(1);
+    let (data, before) = (content(block(1, 5), 100), world.report(1));
+    let stored = StoredBlock { block: block(1, 5), epoch: 1, length: 100, crc32c: 0 };
+    let (told, done) = answer();
+    world.store().restore_whole(&stored, windows(&data), data.clone(), done);
+    world.settle();
+    assert_eq!((code(outcome(&told)), world.report(1)), (ErrorCode::BlockDeleted, before));
+    world.put(block(2, 1), &data).unwrap();
+    assert_eq!(code(world.store().restore_block(block(2, 2), 1).map(drop)), ErrorCode::ContainerNotOpen);
+}
+
+#[test]
+fn a_dropped_member_closes_without_waiting_for_its_open_blocks() {
+    let mut world = World::new(1);
+    let mut writer = world.open_block(block(1, 1), 1).unwrap();
+    world.append(&mut writer, 0, content(block(1, 1), 1 << 20)).unwrap();
+    let (told, done) = answer();
+    world.store().close_container(container(1), 2, (&[Bytes::from_static(&[77; 16])], 0), done);
+    world.settle();
+    outcome(&told).unwrap();
+    assert_eq!(world.report(1).unwrap().state, ReplicaState::Closed);
 }

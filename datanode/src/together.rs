@@ -1,4 +1,4 @@
-//! Since when this datanode has had all the disk volumes that it has now: in one small file of its data folder, `TOGETHER`.
+//! Records since when this datanode has not lost a disk volume, in the file `TOGETHER` of its data folder.
 //!
 //! ```text
 //! ozone-disks 1
@@ -17,7 +17,8 @@ use crate::store::VolumeReport;
 const FILE: &str = "TOGETHER";
 const HEAD: &str = "ozone-disks 1";
 
-/// When, UTC milliseconds; `None` while one of `volumes` is not in use. Others than before are together from now on, and the first, of a datanode that `is_new`, always were.
+/// When, UTC milliseconds; `None` while one of `volumes` is not in use.
+/// The time restarts when a volume is taken away. It is 0 for a datanode that `is_new`.
 ///
 /// # Errors
 /// Where the data folder `data` cannot be used.
@@ -32,12 +33,16 @@ pub(crate) fn since(env: &Env, data: &Path, volumes: &[VolumeReport], is_new: bo
     let text = |since: u64| format!("{HEAD}\nsince {since}\n{}", ids.concat());
     let found = if env.disk.exists(&path) { env.disk.read(&path).map_err(failed)? } else { Vec::new() };
     let found = String::from_utf8(found).unwrap_or_default();
-    let since = found.lines().nth(1).and_then(|line| line.strip_prefix("since ")?.parse().ok());
-    // What does not read is as good as nothing: only less is known then.
-    if let Some(since) = since.filter(|since| text(*since) == found) {
+    let recorded: Option<u64> = found.lines().nth(1).and_then(|line| line.strip_prefix("since ")?.parse().ok());
+    // Adding a volume loses nothing. A file that does not parse counts as absent.
+    let has_all = |_: &u64| {
+        let mut before = found.split_inclusive('\n').skip(2).peekable();
+        found.starts_with(HEAD) && before.peek().is_some() && before.all(|line| ids.iter().any(|id| id == line))
+    };
+    let since = recorded.filter(has_all).unwrap_or_else(|| if is_new { 0 } else { env.clock.now_ms() });
+    if text(since) == found {
         return Ok(Some(since));
     }
-    let since = if is_new { 0 } else { env.clock.now_ms() };
     env.disk.write_atomic(&path, text(since).as_bytes()).map_err(failed)?;
     Ok(Some(since))
 }
@@ -54,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_disks_are_together_from_when_they_are_there() {
+    fn the_time_restarts_only_when_a_volume_is_taken_away() {
         let (disk, clock) = (MemDisk::new(), Arc::new(ManualClock::at(1000)));
         let env = Env { disk: Arc::new(disk.clone()), clock: clock.clone(), ..Env::system() };
         let data = Path::new("/dn");
@@ -78,7 +83,7 @@ mod tests {
         assert_eq!(after(&[volume(1, None), volume(2, Some("it smokes"))]), None);
         assert_eq!(after(&both), Some(2000), "it is back with all that it had");
         assert_eq!(after(&both[..1]), Some(6000));
-        assert_eq!(after(&both), Some(7000));
+        assert_eq!(after(&both), Some(6000), "an added volume takes nothing away");
         disk.corrupt(&data.join(FILE), 0, 1);
         assert_eq!(after(&both), Some(8000));
         disk.remove_file(&data.join(FILE)).unwrap();

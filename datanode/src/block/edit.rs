@@ -4,6 +4,9 @@
 //! idempotent; and lanes are replayed one after another, so the outcome does not depend on the order of records of different
 //! lanes: a tombstone beats everything, a higher epoch beats a lower one, data of a block that is final already is a copy.
 //!
+//! A merge may write a block again (`store/restore.rs`). The first record of the new attempt supersedes an unfinished
+//! earlier attempt, and any version under a lower epoch.
+//!
 //! [`Edit::commit`] writes rows, totals and coverage of segments in one batch. Chunks are looked up beneath the edit; so where those of a block changed
 //! in it, what is there is written first. That is safe at any point, since coverage comes last and records are idempotent.
 
@@ -20,7 +23,7 @@ use super::index::{Hole, Index, Piece};
 use super::record::{Extent, HEADER_BYTES, Header, Kind};
 use super::row::{
     BLOCKS, BlockRow, Body, COUNTS, Cut, HOLES, PIECES, PieceRow, Place, SEGMENTS, TOMBSTONES, UNFINISHED, block_key,
-    container_key, hole_key, piece_key, segment_key,
+    container_key, hole_key, id_hash, piece_key, segment_key,
 };
 use crate::container::digest::{BlockItem, Digest};
 use crate::container::replica::Replica;
@@ -35,6 +38,8 @@ struct Touched {
     covered: BTreeMap<u32, (u64, u64)>,
     used: i64,
     blocks: i64,
+    deleted: u64,
+    ids: u32,
     delete_sequence: u64,
     /// Changes of the digest, where there is one.
     digest: Option<Digest>,
@@ -53,6 +58,8 @@ impl Touched {
             covered: BTreeMap::new(),
             used: 0,
             blocks: 0,
+            deleted: 0,
+            ids: 0,
             delete_sequence: 0,
             digest,
         }
@@ -65,6 +72,7 @@ impl Touched {
     fn count(&mut self, block: BlockId, row: &BlockRow) {
         self.used += i64::from(row.length);
         self.blocks += 1;
+        self.ids = self.ids.wrapping_add(id_hash(block));
         if let Some(digest) = &mut self.digest {
             digest.add_block(item(block, row));
         }
@@ -73,6 +81,7 @@ impl Touched {
     fn uncount(&mut self, block: BlockId, row: &BlockRow) {
         self.used -= i64::from(row.length);
         self.blocks -= 1;
+        self.ids = self.ids.wrapping_sub(id_hash(block));
         if let Some(digest) = &mut self.digest {
             digest.remove_block(item(block, row));
         }
@@ -146,10 +155,12 @@ impl<'a> Edit<'a> {
     /// Applies a record that recovery found.
     pub(crate) fn replay(&mut self, replica: &Arc<Replica>, header: &Header) -> Result<(), Error> {
         match header.kind {
-            Kind::Put => match self.row(header.block)? {
+            Kind::Put => match self.row_after_superseding(replica, header)? {
                 Some(row) if row.is_final => self.move_copy(replica, header, row),
+                Some(row) if row.epoch > header.epoch => {}
                 before => drop(self.put_unless_deleted(replica, header, before)?),
             },
+            Kind::Chunk if header.offset > 0 && self.has_later_pieces(header)? => {}
             Kind::Chunk => drop(self.chunk(replica, header)?),
             Kind::Finish => drop(self.finish(replica, header)?),
             Kind::Seal => drop(self.seal(replica, header)?),
@@ -159,6 +170,34 @@ impl<'a> Edit<'a> {
             Kind::End | Kind::Fill => {}
         }
         Ok(())
+    }
+
+    /// Drops the stored version of a block if the `Put` or `Chunk` supersedes it, and returns the remaining row.
+    pub(crate) fn row_after_superseding(
+        &mut self,
+        replica: &Arc<Replica>,
+        header: &Header,
+    ) -> Result<Option<BlockRow>, Error> {
+        let before = self.row(header.block)?;
+        let Some(row) = before.filter(|row| header.offset == 0 && row.length > 0) else { return Ok(before) };
+        let is_retry = !row.is_final && header.epoch == row.epoch;
+        if header.epoch > row.epoch || is_retry && (header.kind == Kind::Put || !self.has_later_pieces(header)?) {
+            self.drop_block(replica, header.block, &row)?;
+            return Ok(None);
+        }
+        Ok(before)
+    }
+
+    /// Whether the stored attempt at an unfinished block began at or after this chunk, which is then out of date.
+    fn has_later_pieces(&mut self, header: &Header) -> Result<bool, Error> {
+        if self.row(header.block)?.is_none_or(|row| row.is_final) {
+            return Ok(false);
+        }
+        if self.pieces_of.contains(&header.block) {
+            self.flush()?;
+        }
+        let first = self.index.piece_at(header.block, 0)?.map(|piece| piece.row.place);
+        Ok(first.is_some_and(|place| (place.segment, place.position) >= (header.segment, header.position)))
     }
 
     /// As [`Edit::put`] where the block may have been deleted meanwhile; false where it was.
@@ -204,7 +243,7 @@ impl<'a> Edit<'a> {
     /// The same record at another place, which compaction made: the one in the later segment counts.
     fn move_copy(&mut self, replica: &Arc<Replica>, header: &Header, mut row: BlockRow) {
         let Body::Whole(old) = row.body else { return };
-        if old.segment >= header.segment {
+        if old.segment >= header.segment || header.length != row.stored() {
             return;
         }
         let size = (header.end() - header.position) as i64;
@@ -239,7 +278,7 @@ impl<'a> Edit<'a> {
 
     /// A chunk that continues the block. False where it does not (it was applied before, or the block was deleted): nothing changes.
     pub(crate) fn chunk(&mut self, replica: &Arc<Replica>, header: &Header) -> Result<bool, Error> {
-        let before = self.row(header.block)?;
+        let before = self.row_after_superseding(replica, header)?;
         if before.is_none() && self.is_deleted(header.block)? {
             self.hole(replica, header.segment, Extent::of(header.paged, header.position, header.length));
             return Ok(false);
@@ -402,6 +441,7 @@ impl<'a> Edit<'a> {
         if fresh == 0 {
             return Ok(());
         }
+        touched.deleted += fresh;
         touched.add_live(segment, RECORD);
         for (id, count) in others {
             start = start.min(id.get());
@@ -572,6 +612,8 @@ impl<'a> Edit<'a> {
             let counts = &mut totals.counts;
             counts.used = counts.used.saturating_add_signed(touched.used);
             counts.blocks = counts.blocks.saturating_add_signed(touched.blocks);
+            counts.deleted += touched.deleted;
+            counts.ids = counts.ids.wrapping_add(touched.ids);
             counts.delete_sequence = counts.delete_sequence.max(touched.delete_sequence);
             if let Some(change) = &touched.digest {
                 if let Some(delta) = &mut totals.digest_delta {

@@ -329,7 +329,7 @@ impl Lane {
         let block = header.block;
         let taken = match header.kind {
             Kind::Put if entry.known => {
-                let before = edit.row(block)?;
+                let before = edit.row_after_superseding(replica, header)?;
                 match before {
                     Some(row) if row.is_final || row.promised > header.epoch => false,
                     before => edit.put_unless_deleted(replica, header, before)?,

@@ -218,6 +218,19 @@ pub(crate) struct CountsRow {
     pub delete_sequence: u64,
     /// Digest of blocks and tombstones; kept once the replica is closed.
     pub digest: Option<[u8; 32]>,
+    /// Block ids that have a tombstone.
+    pub deleted: u64,
+    /// Wrapping sum of [`id_hash`] over the final blocks. Unlike the digest, it is equal on all shards.
+    pub ids: u32,
+    /// The row was stored in the short form, without `deleted` and `ids`. Recovery computes them.
+    pub needs_recount: bool,
+}
+
+/// Returns the contribution of a block to [`CountsRow::ids`]: the upper half of SplitMix64's finalizer.
+pub(crate) const fn id_hash(block: BlockId) -> u32 {
+    let mixed = (block.get() ^ block.get() >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+    (mixed >> 32) as u32
 }
 
 impl CountsRow {
@@ -225,17 +238,24 @@ impl CountsRow {
         let fields = [self.used, self.blocks, self.delete_sequence];
         let mut bytes: Vec<u8> = fields.iter().flat_map(|field| field.to_le_bytes()).collect();
         bytes.extend_from_slice(self.digest.as_ref().map_or(&[], |digest| &digest[..]));
+        if !self.needs_recount {
+            bytes.extend_from_slice(&self.deleted.to_le_bytes());
+            bytes.extend_from_slice(&self.ids.to_le_bytes());
+        }
         bytes.into()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut fields = Fields(bytes);
         let (used, blocks, delete_sequence) = (fields.u64()?, fields.u64()?, fields.u64()?);
-        let digest = match fields.0 {
-            [] => None,
-            rest => Some(rest.try_into().ok()?),
+        let (digest, mut fields) = match fields.0.split_first_chunk::<32>() {
+            Some((digest, rest)) => (Some(*digest), Fields(rest)),
+            None => (None, fields),
         };
-        Some(Self { used, blocks, delete_sequence, digest })
+        let needs_recount = fields.0.is_empty();
+        let (deleted, ids) = if needs_recount { (0, 0) } else { (fields.u64()?, fields.u32()?) };
+        fields.end()?;
+        Some(Self { used, blocks, delete_sequence, digest, deleted, ids, needs_recount })
     }
 }
 
@@ -384,8 +404,12 @@ mod tests {
             prop_assert_eq!(PieceRow::decode(&piece.encode()), Some(piece));
             let segment = SegmentRow { synced: numbers.0, applied: numbers.1, live: numbers.2 };
             prop_assert_eq!(SegmentRow::decode(&segment.encode()), Some(segment));
-            let counts = CountsRow { used: numbers.0, blocks: numbers.1, delete_sequence: numbers.2, digest };
-            prop_assert_eq!(CountsRow::decode(&counts.encode()), Some(counts));
+            let (used, blocks, delete_sequence) = (numbers.0, numbers.1, numbers.2);
+            let short = CountsRow { used, blocks, delete_sequence, digest, deleted: 0, ids: 0, needs_recount: true };
+            prop_assert_eq!(short.encode().len(), if digest.is_some() { 56 } else { 24 });
+            for counts in [short, CountsRow { deleted: used, ids: blocks as u32, needs_recount: false, ..short }] {
+                prop_assert_eq!(CountsRow::decode(&counts.encode()), Some(counts));
+            }
         }
 
         #[test]

@@ -68,7 +68,7 @@ pub(crate) fn try_close(shared: &Arc<Shared>, replica: &Arc<Replica>) -> Look {
         });
         let ours = |block: &BlockId| state.writing.contains_key(&block.local());
         let recovered = silent(state.since_ms) < grace && unfinished.iter().any(|block| !ours(block));
-        if state.in_flight > 0 || written || recovered {
+        if state.in_flight > 0 || !state.is_dropped && (written || recovered) {
             return Look::Later;
         }
         state.phase = Phase::Finishing;
@@ -99,7 +99,7 @@ fn discard(shared: &Arc<Shared>, volume: &Arc<DiskVolume>, replica: &Arc<Replica
 }
 
 /// Has both lanes end their segments of a replica, one after the other: what was in their queues before is done then.
-pub(super) fn end_segments(volume: &Arc<DiskVolume>, replica: &Arc<Replica>, done: Done) {
+pub(crate) fn end_segments(volume: &Arc<DiskVolume>, replica: &Arc<Replica>, done: Done) {
     let (small, next) = (volume.clone(), replica.clone());
     let end_small: Done = Box::new(move |ended| match ended {
         Ok(()) => push(&small.small, Job::End { replica: next, done }),

@@ -91,6 +91,12 @@ pub(crate) struct State {
     pub writing: BTreeMap<u32, Arc<OpenBlock>>,
     /// When it was recovered, which is when its unfinished blocks of before are taken to have grown.
     pub since_ms: u64,
+    /// The SCM closed it and did not name this datanode as a member, so no writer will come back for an open block.
+    pub is_dropped: bool,
+    /// See [`ReplicaReport::merged`].
+    pub merged: u32,
+    /// See [`ReplicaReport::revision`].
+    pub revision: u32,
 }
 
 /// A segment as the index knows it.
@@ -158,6 +164,9 @@ impl Replica {
             deleted: LocalSet::default(),
             writing: BTreeMap::new(),
             since_ms: 0,
+            is_dropped: false,
+            merged: 0,
+            revision: 0,
         };
         let totals = Totals { next_segment: 1, ..Totals::default() };
         Self { id, volume, dir, state: Mutex::new(state), totals: Mutex::new(totals), manifest: Mutex::new(()) }
@@ -218,6 +227,10 @@ impl Replica {
             delete_sequence: totals.counts.delete_sequence,
             digest: totals.counts.digest.filter(|_| state.phase == Phase::Closed),
             place: state.place(datanode),
+            deleted_count: totals.counts.deleted,
+            block_ids: totals.counts.ids,
+            merged: state.merged,
+            revision: state.revision,
         })
     }
 
@@ -284,6 +297,22 @@ impl State {
             ));
         }
         Ok(())
+    }
+
+    /// Checks that a merge may add blocks: the replica is closed, undamaged, and stays on its disk volume.
+    ///
+    /// # Errors
+    /// `ContainerNotOpen`.
+    pub(crate) fn check_restore(&self, container: ContainerId) -> Result<(), Error> {
+        let why = match self.phase {
+            _ if self.unhealthy.is_some() => "is quarantined",
+            _ if self.leaving != Leaving::No => "is being removed",
+            _ if self.moving => "is moving to another disk volume",
+            Phase::Closed => return Ok(()),
+            _ => "is not closed yet",
+        };
+        let text = format!("cannot add blocks to the replica of container {container}: it {why}");
+        Err(Error::new(ErrorCode::ContainerNotOpen, text))
     }
 
     /// Takes a block's id into use; false where it was, or is spent.
@@ -355,6 +384,14 @@ pub(crate) struct OpenState {
     pub writer: WriterState,
     /// When a chunk was last handed in.
     pub grown_ms: u64,
+}
+
+impl OpenState {
+    /// Returns the state of a block without bytes whose writer is present.
+    pub(crate) fn new(now_ms: u64) -> Self {
+        let writer = WriterState::Present;
+        Self { submitted: 0, crc: 0, ended: false, written: 0, failed: None, fenced: None, writer, grown_ms: now_ms }
+    }
 }
 
 /// Datanodes of a container from the wire.

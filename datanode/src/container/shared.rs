@@ -418,6 +418,19 @@ impl Shared {
         self.written(volume, "close a replica", manifest.save(&*volume.disk, &replica.dir))
     }
 
+    /// Adds the segments that a merge wrote to the manifest, unless the replica is being moved or removed.
+    ///
+    /// # Errors
+    /// `DiskFull`, `VolumeFailed`.
+    pub(crate) fn save_merged(&self, volume: &DiskVolume, replica: &Replica) -> Result<(), Error> {
+        let _one = replica.manifest.lock();
+        if !self.is_current(replica) || replica.state.lock().check_restore(replica.id).is_err() {
+            return Ok(());
+        }
+        let manifest = self.manifest(replica, Some(closed_segments(replica)));
+        self.written(volume, "record merged segments", manifest.save(&*volume.disk, &replica.dir))
+    }
+
     /// Writes down that a crash makes a CLOSED replica worth nothing, since it is on another disk volume now.
     ///
     /// # Errors
@@ -470,10 +483,11 @@ impl Shared {
         }
     }
 
-    /// Reports a replica that grew.
+    /// Reports a replica that grew, and one that got its first block: from then on the SCM notices if it is lost.
     pub(crate) fn note_used(&self, replica: &Replica) {
         let totals = replica.totals.lock();
-        let grown = totals.counts.used.abs_diff(totals.reported_used) >= USED_STEP;
+        let (used, reported) = (totals.counts.used, totals.reported_used);
+        let grown = used.abs_diff(reported) >= USED_STEP || reported == 0 && used > 0;
         drop(totals);
         if grown {
             self.changes.replica(replica.id);

@@ -14,11 +14,18 @@ pub(super) struct Incoming<'a> {
     writer: Option<Writer>,
     /// Bytes that are here.
     pub at: u32,
+    /// It is added to a closed replica instead of one that is being imported.
+    restores: bool,
 }
 
 impl<'a> Incoming<'a> {
     pub fn new(copier: &'a Copier, stored: StoredBlock) -> Self {
-        Self { copier, stored, writer: None, at: 0 }
+        Self { copier, stored, writer: None, at: 0, restores: false }
+    }
+
+    /// Returns a block that a merge adds to the closed replica.
+    pub fn restoring(copier: &'a Copier, stored: StoredBlock) -> Self {
+        Self { copier, stored, writer: None, at: 0, restores: true }
     }
 
     /// Goes on with what a source has, and gives why that did not bring all of it, if it did not.
@@ -44,12 +51,16 @@ impl<'a> Incoming<'a> {
         let StoredBlock { block, epoch, length, .. } = self.stored;
         let end = (piece.offset + piece.data.len() as u64) as u32;
         let durability = Durability::Memory;
-        if piece.data.len() == length as usize {
+        if piece.data.len() == length as usize && self.restores {
+            let stored = &self.stored;
+            patiently(|done| store.restore_whole(stored, piece.crcs.clone(), piece.data.clone(), done)).await?;
+        } else if piece.data.len() == length as usize {
             let put = || PutSmall { block, epoch, new: Default::default(), durability, crcs: piece.crcs.clone() };
             patiently(|done| store.put_small(put(), piece.data.clone(), done)).await?;
         } else {
             let writer = match &mut self.writer {
                 Some(writer) => writer,
+                none if self.restores => none.insert(store.restore_block(block, epoch)?),
                 none => {
                     none.insert(store.open_block(OpenBlock { block, epoch, new: Default::default(), durability })?)
                 }

@@ -7,6 +7,7 @@
 //!  packed.rs  the same, of packed containers     │
 //!  source.rs  what other nodes have ◀────────────┘
 //!
+//!  merge.rs   adds the blocks and deletes of other replicas to a closed one
 //!  pack.rs    has others store the blocks of a container of small ones anew, with parity
 //!  decode.rs  computes a packed block for a reader, while nobody has it
 //!
@@ -14,12 +15,13 @@
 //! ```
 //! One that this process left half done is begun anew by the next: its blocks are not synced before its end.
 //!
-//! LIMIT: [`COPIES_MAX`] copies at a time, at [`crate::config::Config::copy_bandwidth`] together.
+//! Copies and merges share [`crate::config::Config::copy_bandwidth`].
 
 mod decode;
 mod foreground;
 mod groups;
 mod incoming;
+mod merge;
 mod pace;
 mod pack;
 mod packed;
@@ -48,8 +50,10 @@ pub(crate) use self::pace::Pace;
 use self::source::Source;
 use crate::store::{LocalRange, NewReplica, Standing, Store};
 
-/// LIMIT: containers copied at a time.
-const COPIES_MAX: usize = 2;
+/// LIMIT: containers copied at a time: one for each disk volume, but at least and at most this many.
+const COPIES: [usize; 2] = [2, 16];
+/// LIMIT: merges at a time. Most are short, so they do not queue behind copies.
+const MERGES_MAX: usize = 8;
 /// LIMIT: packed containers that are remembered, for the SCM to hear of.
 const PACKED_MAX: usize = 64;
 /// LIMIT: blocks of a copy on their way at a time, where sources have them as they are.
@@ -67,6 +71,7 @@ pub(crate) struct Copier {
     key: TokenKey,
     env: Env,
     places: Semaphore,
+    merges: Semaphore,
     /// Being copied, or about to be.
     under_way: Mutex<BTreeSet<ContainerId>>,
     /// Filled with small blocks by this node, lately.
@@ -87,7 +92,8 @@ impl Copier {
         env.rng.fill(&mut id);
         let data = DataClient::new(Some(cluster), ClientId::from_bytes(id), DataOptions::default());
         let (under_way, packed) = Default::default();
-        Self { store, datanode, data, key, env, places: Semaphore::new(COPIES_MAX), under_way, packed, pace }
+        let places = Semaphore::new(store.usage().len().clamp(COPIES[0], COPIES[1]));
+        Self { store, datanode, data, key, env, places, merges: Semaphore::new(MERGES_MAX), under_way, packed, pace }
     }
 
     /// Containers that are on their way here, or that this node fills.
@@ -160,6 +166,12 @@ impl Copier {
                 format!("no disk volume has room for {} bytes", command.bytes),
             ));
         }
+        if command.keep_existing && store.block_count(container) > 0 {
+            let text = format!(
+                "cannot copy container {container}: the replica here has blocks that the SCM has not compared yet"
+            );
+            return Err(Error::new(ErrorCode::Unavailable, text));
+        }
         // What was deleted here may not be deleted there yet, and this node answered for it: nobody would say it again.
         let deleted = store.deleted(container)?;
         if store.standing(container) != Standing::Absent {
@@ -190,23 +202,30 @@ impl Copier {
     }
 
     async fn copy_from_any(&self, container: ContainerId, command: &ReplicateContainer) -> Result<()> {
-        let _place = self.places.acquire().await.expect("nobody closes this semaphore");
+        let permits = if command.only_deletes { &self.merges } else { &self.places };
+        let _permit = permits.acquire().await.expect("nobody closes this semaphore");
         let mut sources = Vec::with_capacity(command.sources.len());
         for (at, source) in command.sources.iter().enumerate() {
             let shard = command.shards.get(at).copied().unwrap_or(0);
             sources.push((shard, self.source(container, source)?));
         }
-        if command.only_deletes {
+        if command.only_deletes && command.merge == 0 {
             return self.catch_up(container, &sources).await;
         }
         let place = command.members.iter().position(|member| member[..] == self.datanode.as_bytes()[..]);
         let shard = if command.scheme.is_empty() { 0 } else { place.map_or(0, |place| place as u32 + 1) };
+        // A sound replica is never replaced by one of the same kind: it may hold blocks that the sources lack.
+        let has_blocks = self.store.standing(container) == Standing::Closed && self.store.block_count(container) > 0;
+        let is_same_kind = shard == 0 || shard == self.store.shard(container);
+        if command.merge != 0 || has_blocks && is_same_kind && !command.packed {
+            return merge::merge(self, container, shard, &sources, command).await;
+        }
         let same: Vec<_> = sources.iter().filter(|(of, _)| *of == shard).map(|(_, source)| source).collect();
         let mut outcome = Err(Error::invalid(format!("no source is named for container {container}")));
         if !same.is_empty() {
             outcome = match command.partial && shard == 0 {
                 true => rest::copy(self, &same, command).await,
-                false => whole::copy(self, &same, shard, command).await,
+                false => whole::copy(self, &same, command).await,
             };
         }
         match shard {

@@ -16,7 +16,7 @@ use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, TryStreamExt};
 use ozone_common::buffers::{Buffer, PAYLOADS};
 use ozone_common::checksum::{combine_windows, crc32c_combine, windows};
-use ozone_common::id::ContainerId;
+use ozone_common::id::{BlockId, ContainerId};
 use ozone_common::limits::BYTES_PER_CHECKSUM;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_ec::{Codec, Layout, Trailer};
@@ -58,6 +58,8 @@ struct Maker<'a> {
     has_failed: AtomicBool,
     /// Blocks that nobody has enough of may be left out.
     is_partial: bool,
+    /// Blocks are added to a closed replica instead of one that is being imported.
+    restores: bool,
 }
 
 /// Makes the shard with number `wanted`, from 1.
@@ -96,8 +98,39 @@ pub(super) async fn make(
         has_damaged,
         has_failed: AtomicBool::new(false),
         is_partial: command.partial,
+        restores: false,
     };
     copier.import(container, command, maker.all(&deleted)).await
+}
+
+/// Computes shard `wanted`, from 1, of one block and adds it to the closed replica.
+///
+/// `parts` are at least as many different shards of the block as the code needs, each with its number.
+pub(super) async fn restore(
+    copier: &Copier,
+    code: ozone_ec::Code,
+    wanted: u32,
+    block: BlockId,
+    parts: Vec<(u32, Source<'_>, StoredBlock)>,
+) -> Result<()> {
+    let shards = parts.into_iter().map(|(number, source, stored)| Shard {
+        index: number as usize - 1,
+        source,
+        blocks: [(block.local(), stored)].into(),
+    });
+    let maker = Maker {
+        copier,
+        container: block.container(),
+        codec: Codec::new(code),
+        wanted: wanted as usize - 1,
+        shards: shards.collect(),
+        is_unsure: true,
+        has_damaged: false,
+        has_failed: AtomicBool::new(false),
+        is_partial: false,
+        restores: true,
+    };
+    maker.block(block.local()).await
 }
 
 impl Maker<'_> {
@@ -153,7 +186,8 @@ impl Maker<'_> {
         let (bytes, trailer) = self.trailer(&mut from).await?;
         let (block, epoch) = (from[0].1.block, from[0].1.epoch);
         let open = OpenBlock { block, epoch, new: Default::default(), durability: Durability::Memory };
-        let mut writer = self.copier.store.open_block(open)?;
+        let store = &self.copier.store;
+        let mut writer = if self.restores { store.restore_block(block, epoch)? } else { store.open_block(open)? };
         match self.fill(&mut writer, &mut from, &trailer, bytes).await {
             Ok(()) => answered(|done| writer.finish(trailer.layout.stored_length(self.wanted), done)).await,
             Err(error) => {

@@ -18,12 +18,13 @@ use super::Copier;
 use crate::store::{BlockPage, LocalRange, StoredBlock};
 
 /// Blocks in a page of its list; it gives no more than fit into an answer.
-const PAGE: u32 = 4096;
+pub(super) const PAGE: u32 = 4096;
 /// One that gives nothing for so long is given up.
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 pub(super) const TOKEN_LIFE_MS: u64 = 3_600_000;
 
 /// Where a copy comes from.
+#[derive(Clone)]
 pub(super) struct Source<'a> {
     pub copier: &'a Copier,
     pub container: ContainerId,

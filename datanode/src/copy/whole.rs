@@ -5,7 +5,7 @@
 //! ```
 //! Where a source fails, the next one goes on in the middle of what is being read; so a copy is made even where each source has lost something else.
 //! Where none can be reached they are waited for, and the copy goes on at the byte where it was.
-//! The SCM compares digests before it counts a copy. A replica here that is whole and only lacks deletes gets these.
+//! The SCM compares digests before it counts a copy.
 //!
 //! LIMIT: [`READS_MAX`] blocks at a time.
 
@@ -18,27 +18,17 @@ use ozone_proto::scm::v1::ReplicateContainer;
 use super::incoming::Incoming;
 use super::source::{Source, check_gone};
 use super::{Copier, READS_MAX, REST};
-use crate::store::{BlockPage, LocalRange, Standing, StoredBlock};
+use crate::store::{BlockPage, LocalRange, StoredBlock};
 
 /// All sources are given up once each failed so often with nothing between.
 const ROUNDS: usize = 3;
 /// The same where they are out of reach in the middle of a block: enough for a datanode to start again.
 const ROUNDS_AWAY: usize = 30;
 
-/// Copies the replica that each of `sources` has, at least one: shard `shard`, or where that is 0 all of it.
-pub(super) async fn copy(
-    copier: &Copier,
-    sources: &[&Source<'_>],
-    shard: u32,
-    command: &ReplicateContainer,
-) -> Result<()> {
+/// Copies the replica, or the shard, that each of `sources` has. There is at least one source.
+pub(super) async fn copy(copier: &Copier, sources: &[&Source<'_>], command: &ReplicateContainer) -> Result<()> {
     let copy = Copy { copier, sources, turn: AtomicUsize::new(0) };
     let container = sources[0].container;
-    // Shards without data look alike, and are not the same for that.
-    let may_be_here = shard == 0 || [0, shard].contains(&copier.store.shard(container));
-    if may_be_here && copier.store.standing(container) == Standing::Closed && copy.is_here().await? {
-        return copier.delete(container, &copy.deleted().await?).await;
-    }
     // What is here goes first: not before there is somebody who gives another.
     copy.list(0).await?;
     copier.import(container, command, copy.import()).await
@@ -113,20 +103,6 @@ impl<'a> Copy<'a> {
                 Err(error) => self.pass_on(turn, &mut failures, error).await?,
             }
         }
-    }
-
-    /// Whether the replica here has what the sources have, and nothing else but what was deleted there.
-    async fn is_here(&self) -> Result<bool> {
-        let mut next = Some(0);
-        while let Some(first) = next {
-            let page = self.list(first).await?;
-            let until = page.next.unwrap_or(u32::MAX);
-            if !self.copier.store.matches(self.sources[0].container, first, until, &page)? {
-                return Ok(false);
-            }
-            next = page.next;
-        }
-        Ok(true)
     }
 
     async fn import(&self) -> Result<Option<String>> {

@@ -13,7 +13,7 @@ use super::scan::{Expected, Scan, is_ended, scan};
 use crate::block::index::failed;
 use crate::block::lane::write_end;
 use crate::block::record::{Header, Kind, SEGMENT_HEAD_BYTES};
-use crate::block::row::{SegmentRow, container_rows};
+use crate::block::row::{CountsRow, SegmentRow, container_rows, id_hash};
 use crate::container::close::make_digest;
 use crate::container::manifest::Manifest;
 use crate::container::replica::{Damage, Phase, Replica, Segment};
@@ -66,6 +66,22 @@ pub(super) fn open_replica(
         make_digest(volume, &replica)?;
     }
     Ok(replica)
+}
+
+/// Reads the totals of a replica, and computes the fields that a row in the short form lacks.
+fn counts(volume: &DiskVolume, id: ContainerId) -> Result<CountsRow, Error> {
+    let index = &volume.index;
+    let mut counts = index.counts(id)?.unwrap_or_default();
+    if std::mem::take(&mut counts.needs_recount) {
+        index.visit_tombstones(index.store(), id, |_, count| counts.deleted += u64::from(count))?;
+        index.visit_blocks(index.store(), id, |block, row| {
+            if row.is_final {
+                counts.ids = counts.ids.wrapping_add(id_hash(block));
+            }
+            Ok(())
+        })?;
+    }
+    Ok(counts)
 }
 
 /// Records that end or drop blocks, applied once all data is.
@@ -141,9 +157,10 @@ impl Recovery<'_> {
         let index = &self.volume.index;
         let id = self.replica.id;
         let rows: BTreeMap<u32, SegmentRow> = index.segments(id)?.into_iter().collect();
+        let counts = counts(self.volume, id)?;
         {
             let mut totals = self.replica.totals.lock();
-            totals.counts = index.counts(id)?.unwrap_or_default();
+            totals.counts = counts;
             totals.segments.clear();
             for number in self.files.keys().chain(rows.keys()) {
                 let paged = self.files.get(number).copied().unwrap_or(false);

@@ -88,6 +88,10 @@ fn wire_replica(replica: &ReplicaReport) -> wire::ContainerReplicaReport {
         delete_sequence: replica.delete_sequence,
         digest: replica.digest.map(|digest| Bytes::copy_from_slice(&digest)).unwrap_or_default(),
         place: replica.place,
+        deleted_blocks: Some(replica.deleted_count),
+        block_ids: replica.block_ids,
+        merged: replica.merged,
+        revision: replica.revision,
     }
 }
 
@@ -106,6 +110,10 @@ mod tests {
         let (container, state) = (ContainerId::new(id).unwrap(), ReplicaState::Closed);
         let (digest, place) = (None, 1);
         ReplicaReport {
+            deleted_count: 0,
+            block_ids: 0,
+            merged: 0,
+            revision: 0,
             container,
             state,
             epoch: 1,

@@ -10,9 +10,6 @@ use super::{LocalRange, NewReplica, Store};
 use crate::container::remove;
 use crate::container::replica::{Damage, Leaving, Phase};
 
-/// Blocks that are read of the index at a time.
-const PAGE: usize = 4096;
-
 /// A block of a CLOSED replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StoredBlock {
@@ -39,7 +36,7 @@ pub struct BlockPage {
     pub is_damaged: bool,
 }
 
-fn missing(container: ContainerId) -> Error {
+pub(super) fn missing(container: ContainerId) -> Error {
     Error::new(ErrorCode::ContainerNotFound, format!("no replica of container {container} is here"))
 }
 
@@ -100,21 +97,9 @@ impl Store {
         self.shared.get(container).map_or(0, |replica| replica.place(self.shared.datanode))
     }
 
-    /// Whether the final blocks `from` to `to` of a CLOSED replica are those of another's page, but for what was deleted there.
-    ///
-    /// # Errors
-    /// As [`Store::list_blocks`].
-    pub(crate) fn matches(&self, container: ContainerId, from: u32, to: u32, page: &BlockPage) -> Result<bool, Error> {
-        let is_deleted =
-            |local: u32| page.deleted.iter().any(|range| (range.first..range.first + range.count).contains(&local));
-        let (mut next, mut here) = (Some(from), Vec::new());
-        while let Some(first) = next.filter(|first| *first < to) {
-            let own = self.list_blocks(container, first, PAGE)?;
-            here.extend(own.blocks.into_iter().filter(|stored| stored.block.local() < to));
-            next = own.next;
-        }
-        here.retain(|stored| !is_deleted(stored.block.local()));
-        Ok(here == page.blocks)
+    /// Returns the number of live blocks in the local replica of a container.
+    pub(crate) fn block_count(&self, container: ContainerId) -> u64 {
+        self.shared.get(container).map_or(0, |replica| replica.totals.lock().counts.blocks)
     }
 
     /// Whether a disk volume has room for a copy of so many bytes, once what is here of its container is gone.

@@ -39,13 +39,33 @@ pub struct ReplicaReport {
     pub digest: Option<[u8; 32]>,
     /// Place of this node among the members that it was made with, from 1: the shard that it is, where there are any. 0 = not known.
     pub place: u32,
+    /// Block ids that have a tombstone.
+    pub deleted_count: u64,
+    /// Sum of hashes of the live blocks' ids. It is equal on shards that hold the same blocks.
+    pub block_ids: u32,
+    /// The SCM's token of the last merge that left nothing to fetch; 0 if there was none since the datanode started.
+    pub merged: u32,
+    /// Number of merges that added blocks since the datanode started.
+    pub revision: u32,
 }
 
 impl ReplicaReport {
     /// Of one that is not here any more.
     pub(super) fn gone(container: ContainerId) -> Self {
-        let (state, digest) = (ReplicaState::Deleted, None);
-        Self { container, state, epoch: 0, used_bytes: 0, block_count: 0, delete_sequence: 0, digest, place: 0 }
+        Self {
+            container,
+            state: ReplicaState::Deleted,
+            epoch: 0,
+            used_bytes: 0,
+            block_count: 0,
+            delete_sequence: 0,
+            digest: None,
+            place: 0,
+            deleted_count: 0,
+            block_ids: 0,
+            merged: 0,
+            revision: 0,
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use ozone_common::{Error, ErrorCode};
 
 use super::{submit, verify};
 use crate::block::queue::Job;
-use crate::container::replica::{self, Replica, WriterState};
+use crate::container::replica::{self, Replica, State, WriterState};
 use crate::container::shared::Shared;
 use crate::volume::DiskVolume;
 
@@ -22,6 +22,8 @@ pub struct Writer {
     volume: Arc<DiskVolume>,
     replica: Arc<Replica>,
     open: Arc<replica::OpenBlock>,
+    /// A merge adds the block to a closed replica.
+    restores: bool,
 }
 
 impl Writer {
@@ -31,7 +33,20 @@ impl Writer {
         replica: Arc<Replica>,
         open: Arc<replica::OpenBlock>,
     ) -> Self {
-        Self { shared, volume, replica, open }
+        Self { shared, volume, replica, open, restores: false }
+    }
+
+    /// Makes it the writer of a block that a merge adds to a closed replica.
+    pub(super) fn restoring(mut self) -> Self {
+        self.restores = true;
+        self
+    }
+
+    fn check(&self, state: &State) -> Result<(), Error> {
+        match self.restores {
+            true => state.check_restore(self.replica.id),
+            false => state.check_write(self.replica.id, self.open.epoch, false),
+        }
     }
 
     /// Which block.
@@ -80,7 +95,7 @@ impl Writer {
         self.volume.check()?;
         self.volume.check_room(length)?;
         let mut state = self.replica.state.lock();
-        state.check_write(self.replica.id, self.open.epoch, false)?;
+        self.check(&state)?;
         let mut open = self.open.state.lock();
         if let Some(error) = open.fenced.as_ref().or(open.failed.as_ref()) {
             return Err(error.clone());
@@ -106,7 +121,7 @@ impl Writer {
         let judge = || {
             self.volume.check()?;
             let mut state = self.replica.state.lock();
-            state.check_write(self.replica.id, self.open.epoch, false)?;
+            self.check(&state)?;
             let open = self.open.state.lock();
             if let Some(error) = open.fenced.as_ref().or(open.failed.as_ref()) {
                 return Err(error.clone());

@@ -379,3 +379,112 @@ async fn a_replica_of_many_small_blocks_is_copied() {
     let (copied, original) = (target.closed(1).await, source.closed(1).await);
     assert_eq!((copied.blocks, copied.digest), (5000, original.digest));
 }
+
+impl Member {
+    async fn delete(&self, container: u64, first: u32, transaction: u64) {
+        let containers = vec![ContainerBlocks { container, ranges: vec![LocalRange { first, count: 1 }] }];
+        self.scm.send(1, Command::DeleteBlocks(DeleteBlocks { transaction, containers })).await;
+        self.scm.deleted(transaction).await;
+    }
+
+    /// Sends a merge and waits until the datanode reports its token.
+    async fn merges(&self, token: u32, command: ReplicateContainer) -> ContainerReplicaReport {
+        let container = command.container;
+        self.scm.send(1, Command::Replicate(ReplicateContainer { merge: token, only_deletes: true, ..command })).await;
+        self.scm.replica(container, "merged", |replica| replica.merged == token).await
+    }
+}
+
+#[tokio::test]
+async fn merges_give_every_replica_the_union_of_blocks_minus_the_union_of_deletes() {
+    let members = [Member::start().await, Member::start().await, Member::start().await];
+    let data = bytes(100, 1);
+    // Each lacks a different third, over several pages of the block list.
+    for (member, lacks) in members.iter().zip(0..) {
+        for first in (1..=7500).step_by(500) {
+            let locals = (first..first + 500).filter(|local| local % 3 != lacks);
+            futures::future::try_join_all(locals.map(|local| member.node.client.put(block(1, local), &data)))
+                .await
+                .unwrap();
+        }
+        member.close(1).await;
+        member.delete(1, 10 + 3001 * lacks, 1).await;
+    }
+    let mut digests = Vec::new();
+    for (at, member) in members.iter().enumerate() {
+        let others = [&members[(at + 1) % 3], &members[(at + 2) % 3]];
+        let merged = member.merges(7, member.copy_of(1, &others)).await;
+        assert_eq!((merged.blocks, merged.deleted_blocks, merged.revision), (7497, Some(3), 1));
+        member.node.client.holds(block(1, 7500 - at as u32), &data).await;
+        digests.push(merged.digest);
+    }
+    assert!(digests.iter().all(|digest| *digest == digests[0]));
+}
+
+#[tokio::test]
+async fn a_merge_is_not_reported_while_a_source_or_one_of_its_blocks_is_unavailable() {
+    let (source, target) = (Member::start().await, Member::start().await);
+    let blocks: Vec<Bytes> = (1..=3).map(|n| bytes(100_000, n)).collect();
+    target.node.client.put(block(1, 1), &blocks[0]).await.unwrap();
+    for local in [2, 3] {
+        source.node.client.put(block(1, local), &blocks[local as usize - 1]).await.unwrap();
+    }
+    source.close(1).await;
+    target.close(1).await;
+    source.spoil(1, 2, &blocks[1]).await;
+    let command = ReplicateContainer { merge: 5, only_deletes: true, ..target.copy_of(1, &[&source]) };
+    let mut unreachable = ReplicateContainer { partial: true, ..command.clone() };
+    unreachable.sources[0].data_port = 1;
+    for command in [unreachable, command.clone()] {
+        assert!(target.makes(command).await);
+    }
+    target.scm.replica(1, "with the readable block", |replica| replica.blocks == 2).await;
+    let reports = target.scm.reports();
+    assert!(reports.iter().flat_map(|(_, report)| &report.containers).all(|replica| replica.merged == 0));
+    target.node.client.holds(block(1, 3), &blocks[2]).await;
+    assert_eq!(target.merges(6, ReplicateContainer { partial: true, ..command }).await.blocks, 2);
+}
+
+#[tokio::test]
+async fn a_copy_does_not_replace_blocks_that_only_the_target_has() {
+    let (source, target) = (Member::start().await, Member::start().await);
+    let data = bytes(1000, 1);
+    for container in [1, 2] {
+        source.node.client.put(block(container, 1), &data).await.unwrap();
+        source.close(container).await;
+        target.node.client.put(block(container, 2), &data).await.unwrap();
+    }
+    target.close(1).await;
+    for container in [1, 2] {
+        let command = ReplicateContainer { keep_existing: true, ..target.copy_of(container, &[&source]) };
+        assert!(target.makes(command).await);
+        target.node.client.holds(block(container, 2), &data).await;
+    }
+    target.scm.replica(1, "with both blocks", |replica| replica.blocks == 2).await;
+}
+
+#[tokio::test]
+async fn a_merge_computes_missing_shards_of_blocks_and_skips_fragments() {
+    let mut members = Vec::new();
+    for _ in 0..4 {
+        members.push(Member::start().await);
+    }
+    let blocks: Vec<Vec<Bytes>> = (1..=3).map(|n| shards(&bytes(CELL + 50_000, n), 0)).collect();
+    for (shard, member) in members.iter().enumerate() {
+        // The first shard lacks block 2. Only two shards have block 3.
+        for local in [1, 2, 3].into_iter().filter(|local| *local == 1 || shard + 1 >= *local) {
+            member.node.client.put(block(1, local as u32), &blocks[local - 1][shard]).await.unwrap();
+        }
+        member.close(1).await;
+    }
+    let command = ReplicateContainer {
+        members: members.iter().map(Member::id).collect(),
+        scheme: SCHEME.into(),
+        shards: vec![2, 3, 4],
+        ..members[0].copy_of(1, &[&members[1], &members[2], &members[3]])
+    };
+    let merged = members[0].merges(3, command).await;
+    assert_eq!((merged.blocks, merged.block_ids), (2, members[1].closed(1).await.block_ids));
+    assert_ne!(merged.block_ids, members[2].closed(1).await.block_ids);
+    members[0].node.client.holds(block(1, 2), &blocks[1][0]).await;
+}
