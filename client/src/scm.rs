@@ -82,6 +82,8 @@ operations! {
     close_containers: CloseContainers => Containers(scm::ContainerList);
     /// Has replicas take the deletes that others of their container know of; for admins.
     reconcile_containers: ReconcileContainers => Containers(scm::ContainerList);
+    /// Declares the remaining blocks of containers complete, after some were lost for good. For admins.
+    accept_container_loss: AcceptContainerLoss => Containers(scm::ContainerList);
     /// Says what datanodes are for; for admins.
     set_node_operation: SetNodeOperation => Empty(scm::Empty);
     /// How closed containers are.

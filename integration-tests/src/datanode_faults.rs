@@ -236,12 +236,8 @@ impl DatanodeFaults {
         let whole = || {
             let report = ask(cluster, &["admin", "container", "report"]);
             let healthy = ask(cluster, &["admin", "datanode", "list", "--health", "healthy"]);
-            let worst = report["worst"].as_array().into_iter().flatten();
-            let missing = worst.filter(|container| container["health"] == "MISSING");
-            let unwell = ["UNHEALTHY", "UNDER_REPLICATED", "OVER_REPLICATED"]
-                .iter()
-                .any(|health| report["stats"][health] != 0)
-                || missing.filter_map(|container| container["containerID"].as_u64()).any(|id| !is_empty(cluster, id));
+            let bad = ["MISSING", "UNHEALTHY", "UNDER_REPLICATED", "OVER_REPLICATED"];
+            let unwell = bad.iter().any(|health| report["stats"][health] != 0);
             let all_there = healthy.as_array().is_some_and(|nodes| nodes.len() == self.datanodes as usize);
             if told.elapsed() > HEALING_MAX / 4 {
                 eprintln!("it takes long: {report}, and of {} datanodes are healthy: {healthy}", self.datanodes);
@@ -257,15 +253,6 @@ impl DatanodeFaults {
         };
         within(HEALING_MAX, "all containers are whole", whole);
     }
-}
-
-/// Whether a container that is MISSING never had a block that anybody was promised: members that are there have none. A node that was no member any more took
-/// some from a writer that came too late, so that the SCM cannot know.
-fn is_empty(cluster: &Cluster, id: u64) -> bool {
-    let info = ask(cluster, &["admin", "container", "info", &id.to_string()]);
-    let replicas = info[0]["replicas"].as_array().cloned().unwrap_or_default();
-    let mut members = replicas.iter().filter(|replica| replica["member"] == true).peekable();
-    members.peek().is_some() && members.all(|replica| replica["state"] == "CLOSED" && replica["numberOfBlocks"] == 0)
 }
 
 /// Replicas of a container by datanode: blocks, bytes and digest, or UNHEALTHY.
@@ -301,9 +288,7 @@ fn leaves_nothing(cluster: &Cluster) {
     within(2 * HEALING_MAX, "no datanode has a block", || {
         let all = ask(cluster, &["admin", "container", "list", "-a"]);
         let has_blocks = |container: &&Value| {
-            let replicas = container["replicas"].as_array().into_iter().flatten();
-            let is_left = replicas.filter(|replica| replica["numberOfBlocks"] != 0).count() > 0;
-            is_left && !container["containerID"].as_u64().is_some_and(|id| is_empty(cluster, id))
+            container["replicas"].as_array().into_iter().flatten().any(|replica| replica["numberOfBlocks"] != 0)
         };
         let left: Vec<&Value> = all.as_array()?.iter().filter(has_blocks).collect();
         if told.elapsed() > HEALING_MAX {

@@ -1,7 +1,8 @@
 //! What a role tells over HTTP: `/metrics`, `/health/live`, `/health/ready`.
 //!
 //! Live means that the process answers at all. Ready means that it can serve: 200 with `ready`, or 503 with one reason a
-//! line. The server takes few connections, reads no bodies and gives slow callers little time, so that whoever reaches
+//! line. Lines that begin with `warning:` may follow; they do not affect the status.
+//! The server takes few connections, reads no bodies and gives slow callers little time, so that whoever reaches
 //! it cannot harm the role.
 
 use std::convert::Infallible;
@@ -33,15 +34,25 @@ pub type Ready = Arc<dyn Fn() -> Vec<String> + Send + Sync>;
 ///
 /// Bind with [`crate::listener::bind`], which refuses addresses beyond loopback while security is off.
 pub fn serve(listener: TcpListener, ready: Ready, shutdown: CancellationToken) -> JoinHandle<()> {
+    serve_with_warnings(listener, ready, Arc::new(Vec::new), shutdown)
+}
+
+/// Like [`serve`], and appends `warnings` to the readiness response: problems that do not stop the role from serving.
+pub fn serve_with_warnings(
+    listener: TcpListener,
+    ready: Ready,
+    warnings: Ready,
+    shutdown: CancellationToken,
+) -> JoinHandle<()> {
     ozone_common::telemetry::install_metrics();
     tokio::spawn(listener::accept(listener, CONNECTIONS_MAX, "status", shutdown.clone(), move |stream| {
-        serve_connection(stream, ready.clone(), shutdown.clone())
+        serve_connection(stream, ready.clone(), warnings.clone(), shutdown.clone())
     }))
 }
 
-async fn serve_connection(stream: TcpStream, ready: Ready, shutdown: CancellationToken) {
+async fn serve_connection(stream: TcpStream, ready: Ready, warnings: Ready, shutdown: CancellationToken) {
     let service = service_fn(move |request| {
-        let response = answer(&request, &ready);
+        let response = answer(&request, &ready, &warnings);
         async move { Ok::<_, Infallible>(response) }
     });
     let connection = http1::Builder::new()
@@ -64,17 +75,21 @@ async fn serve_connection(stream: TcpStream, ready: Ready, shutdown: Cancellatio
     }
 }
 
-fn answer(request: &Request<Incoming>, ready: &Ready) -> Response<Full<Bytes>> {
+fn answer(request: &Request<Incoming>, ready: &Ready, warnings: &Ready) -> Response<Full<Bytes>> {
     let (status, text) = if !matches!(*request.method(), Method::GET | Method::HEAD) {
         (StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD\n".to_owned())
     } else {
         match request.uri().path() {
             "/metrics" => (StatusCode::OK, render_metrics()),
             "/health/live" => (StatusCode::OK, "live\n".to_owned()),
-            "/health/ready" => match ready() {
-                reasons if reasons.is_empty() => (StatusCode::OK, "ready\n".to_owned()),
-                reasons => (StatusCode::SERVICE_UNAVAILABLE, reasons.join("\n") + "\n"),
-            },
+            "/health/ready" => {
+                let (status, mut lines) = match ready() {
+                    reasons if reasons.is_empty() => (StatusCode::OK, vec!["ready".to_owned()]),
+                    reasons => (StatusCode::SERVICE_UNAVAILABLE, reasons),
+                };
+                lines.extend(warnings().iter().map(|warning| format!("warning: {warning}")));
+                (status, lines.join("\n") + "\n")
+            }
             _ => (StatusCode::NOT_FOUND, "there are /metrics, /health/live and /health/ready\n".to_owned()),
         }
     };

@@ -28,8 +28,16 @@ pub struct Metrics {
     pub nodes_dead: Gauge,
     /// Containers OPEN, CLOSING or DELETING.
     pub containers_active: Gauge,
-    /// Closed containers with fewer copies than they should have.
+    /// Containers that are UNDER_REPLICATED or worse.
     pub containers_under_replicated: Gauge,
+    /// Containers that are MISSING.
+    pub containers_missing: Gauge,
+    /// Containers that are UNHEALTHY.
+    pub containers_unhealthy: Gauge,
+    /// Containers whose replicas hold different blocks or deletes.
+    pub containers_divergent: Gauge,
+    /// Replicas that were told to catch up with others by a merge.
+    pub catch_ups: Counter,
     /// Copies that datanodes were told to make.
     pub copies_begun: Counter,
     /// 1 in safe mode.
@@ -52,6 +60,10 @@ impl Default for Metrics {
             nodes_dead: gauge!("ozone_scm_nodes", "health" => "DEAD"),
             containers_active: gauge!("ozone_scm_containers_active"),
             containers_under_replicated: gauge!("ozone_scm_containers_under_replicated"),
+            containers_missing: gauge!("ozone_scm_containers_missing"),
+            containers_unhealthy: gauge!("ozone_scm_containers_unhealthy"),
+            containers_divergent: gauge!("ozone_scm_containers_divergent"),
+            catch_ups: counter!("ozone_scm_replica_catch_ups_total"),
             copies_begun: counter!("ozone_scm_container_copies_total"),
             safe_mode: gauge!("ozone_scm_safe_mode"),
         }

@@ -148,6 +148,15 @@ impl Scm {
         Ok(known.into_iter().map(|node| node.id).filter(|id| now.saturating_sub(last_beat(*id)) >= dead).collect())
     }
 
+    /// Returns the datanodes that are STALE or DEAD. One that has not connected is silent since this process started.
+    pub(crate) fn stale(&self, now: Duration) -> Result<BTreeSet<DatanodeId>> {
+        let known = node::all(&*self.log.store()).map_err(storage)?;
+        let seen = self.seen.lock();
+        let last_beat = |id| seen.nodes.get(id).map_or(self.started, |node| node.last_beat);
+        let all = known.into_iter().map(|node| node.id).chain(seen.nodes.iter().map(|(id, _)| id));
+        Ok(all.filter(|id| now.saturating_sub(last_beat(*id)) >= self.intervals().stale).collect())
+    }
+
     /// As of now, whoever led when an admin last spoke.
     pub(crate) async fn steering(&self) -> Result<Steering> {
         self.log.read_barrier().await?;

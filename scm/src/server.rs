@@ -254,7 +254,7 @@ pub(crate) async fn serve(
     tasks.spawn(packer::run(scm.clone(), shutdown.clone()));
     tasks.spawn(refill::run(scm.clone(), shutdown.clone()));
     tasks.spawn(topology::run(scm.clone(), shutdown.clone()));
-    let status = status_http::serve(http, ready(scm.clone()), shutdown.clone());
+    let status = status_http::serve_with_warnings(http, ready(scm.clone()), warnings(scm.clone()), shutdown.clone());
     tasks.spawn(async move {
         if let Err(error) = status.await {
             tracing::error!(%error, "the SCM's status server failed");
@@ -262,6 +262,11 @@ pub(crate) async fn serve(
     });
     tracing::info!(%rpc_address, %http_address, cluster = %scm.cluster, "SCM serves");
     Ok((Handle { rpc_address, http_address, tasks, shutdown, close }, scm))
+}
+
+/// Problems with stored data. They do not make the SCM unready, because it is needed to repair them.
+fn warnings(scm: Arc<Scm>) -> status_http::Ready {
+    Arc::new(move || scm.replication.lock().warnings())
 }
 
 /// Ready: leads (or follows a leader) and is out of safe mode.

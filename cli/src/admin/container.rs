@@ -6,8 +6,8 @@ use std::io::{self, Write};
 use anyhow::Result;
 use clap::{Args, Subcommand, ValueEnum};
 use ozone_client::proto::scm::v1::{
-    CloseContainers, ContainerInfo, ContainerList, GetContainers, ListContainers, ReconcileContainers, ReplicaInfo,
-    ReplicationReport, ReplicationStatus,
+    AcceptContainerLoss, CloseContainers, ContainerInfo, ContainerList, GetContainers, ListContainers,
+    ReconcileContainers, ReplicaInfo, ReplicationReport, ReplicationStatus,
 };
 use ozone_common::id::{ContainerId, DatanodeId};
 use ozone_common::limits::LIST_LIMIT_MAX;
@@ -32,7 +32,16 @@ pub enum Command {
         #[arg(required = true, value_parser = container_id)]
         containers: Vec<ContainerId>,
     },
-    /// Has replicas take the deletes that others of their container know of, as happens by itself in a while
+    /// Stop reporting blocks that are lost for good; an empty container is then deleted, with replicas that return later
+    AcceptLoss {
+        /// Confirm that the missing blocks will not come back
+        #[arg(long, required = true)]
+        yes: bool,
+        /// Numbers of containers
+        #[arg(required = true, value_parser = container_id)]
+        containers: Vec<ContainerId>,
+    },
+    /// Merge the blocks and deletes of a container's replicas now; the SCM does this by itself when they differ
     Reconcile {
         /// Change nothing: show whether replicas are alike
         #[arg(long)]
@@ -132,6 +141,14 @@ impl Command {
                     output.line(format_args!(
                         "reconciliation of container {id} was begun: `reconcile --status` shows how it is"
                     ))?;
+                }
+                Ok(())
+            }
+            Self::AcceptLoss { containers, .. } => {
+                let request = AcceptContainerLoss { containers: containers.iter().map(|id| id.get()).collect() };
+                at.client.scm()?.accept_container_loss(&at.context(), request).await?;
+                for id in containers {
+                    output.line(format_args!("the remaining blocks of container {id} now count as complete"))?;
                 }
                 Ok(())
             }
@@ -240,7 +257,7 @@ async fn list(at: &Connection, output: Output, args: &ListArgs) -> Result<()> {
     Ok(())
 }
 
-/// Health of closed containers, as JSON has it.
+/// Health of containers, as JSON has it.
 #[derive(Serialize)]
 struct Report {
     stats: BTreeMap<&'static str, u64>,
@@ -256,15 +273,17 @@ struct Unwell {
     id: u64,
     health: String,
     copies: u32,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    cause: String,
 }
 
-/// Containers by state, and closed ones by health, as the last look at all found them.
+/// Counts containers by state and by health. OPEN and CLOSING ones have a health only if it is not HEALTHY.
 pub(super) fn stats(found: &ReplicationReport) -> [(&'static str, u64); 11] {
     let closed = found.healthy + found.under_replicated + found.over_replicated + found.missing + found.unhealthy;
     [
         ("OPEN", found.open),
         ("CLOSING", found.closing),
-        ("CLOSED", closed),
+        ("CLOSED", closed.saturating_sub(found.unclosed)),
         ("DELETING", found.deleting),
         ("HEALTHY", found.healthy),
         ("UNDER_REPLICATED", found.under_replicated),
@@ -287,14 +306,23 @@ pub(super) fn counts(found: &ReplicationReport) -> String {
 async fn report(at: &Connection, output: Output) -> Result<()> {
     let found = at.client.scm()?.replication_status(&at.context(), ReplicationStatus {}).await?;
     let (counts, stats) = (counts(&found), stats(&found).into());
-    let worst = found.worst.into_iter().map(|of| Unwell { id: of.container, health: of.health, copies: of.copies });
+    let worst = found.worst.into_iter().map(|of| Unwell {
+        id: of.container,
+        health: of.health,
+        copies: of.copies,
+        cause: of.cause,
+    });
     let report = Report { stats, copying: found.copying, moving: found.moving, worst: worst.collect() };
     Ok(output.show(&report, || {
         if report.worst.is_empty() {
             return counts;
         }
-        let columns = [Column::Number("CONTAINER"), Column::Text("HEALTH"), Column::Number("COPIES")];
-        let rows = report.worst.iter().map(|of| vec![of.id.to_string(), of.health.clone(), of.copies.to_string()]);
+        let columns =
+            [Column::Number("CONTAINER"), Column::Text("HEALTH"), Column::Number("COPIES"), Column::Text("CAUSE")];
+        let rows = report
+            .worst
+            .iter()
+            .map(|of| vec![of.id.to_string(), of.health.clone(), of.copies.to_string(), of.cause.clone()]);
         format!("{counts}\n{}", render::table(&columns, rows))
     })?)
 }

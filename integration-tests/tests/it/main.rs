@@ -32,4 +32,5 @@ mod release_fixture;
 mod rollback;
 mod shell;
 mod slow_clients;
+mod stale_replicas;
 mod tokens;

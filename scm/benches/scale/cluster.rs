@@ -81,6 +81,7 @@ impl Cluster {
             spent_ms: 1_790_000_100_000 + id.get(),
             reported: true,
             large_blocks: false,
+            mark: None,
         }
     }
 

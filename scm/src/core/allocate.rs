@@ -108,6 +108,7 @@ fn open_container(id: ContainerId, members: Vec<DatanodeId>, request: &AllocateB
         spent_ms: 0,
         reported: false,
         large_blocks: request.large_blocks,
+        mark: None,
     }
 }
 

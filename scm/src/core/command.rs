@@ -4,6 +4,7 @@ use ozone_common::id::{ContainerId, DatanodeId};
 use ozone_common::replication::Replication;
 
 use super::packing::Step;
+use crate::tables::container_mark::Mark;
 use crate::tables::deleted_block::Range;
 use crate::tables::node::Node;
 use crate::tables::operation::Operation;
@@ -94,7 +95,12 @@ pub enum Command {
         /// Which.
         containers: Vec<ContainerId>,
     },
-    /// Replicas of these were reported for the first time.
+    /// Replaces high-water marks. A container whose mark has changed meanwhile is left alone.
+    SetContainerMarks {
+        /// The containers, each with its expected mark and the new one.
+        containers: Vec<(ContainerId, Option<Mark>, Mark)>,
+    },
+    /// A member reported a block of these for the first time.
     MarkReported {
         /// Which.
         containers: Vec<ContainerId>,

@@ -9,6 +9,7 @@ use ozone_kvstore::{Batch, Read, Result};
 
 use super::{Hint, Outcome, Reply, members};
 use crate::tables::container::{self, Container, ContainerState};
+use crate::tables::container_mark::Mark;
 use crate::tables::packing::{self, Packing};
 
 fn not_found(id: ContainerId) -> Error {
@@ -96,6 +97,8 @@ pub(super) fn mark_closed(view: &dyn Read, reported: Vec<(ContainerId, Vec<Datan
         (container.state == ContainerState::Closing && enough).then(|| Container {
             state: ContainerState::Closed,
             reported: true,
+            // No member ever reported a block, so empty placeholders are no sign of a loss.
+            mark: container.mark.clone().or_else(|| (!container.reported).then(Mark::default)),
             ..container.clone()
         })
     })?;
@@ -136,6 +139,17 @@ pub(super) fn set_members(view: &dyn Read, wanted: Vec<(ContainerId, u32, Vec<Da
             ..container.clone()
         })
     })
+}
+
+pub(super) fn set_marks(view: &dyn Read, wanted: Vec<(ContainerId, Option<Mark>, Mark)>) -> Result<Outcome> {
+    let wanted: BTreeMap<_, _> = wanted.into_iter().map(|(id, before, after)| (id, (before, after))).collect();
+    let ids: Vec<ContainerId> = wanted.keys().copied().collect();
+    let outcome = change(view, &ids, |container| {
+        let (before, after) = wanted.get(&container.id)?;
+        (container.mark == *before).then(|| Container { mark: Some(after.clone()), ..container.clone() })
+    })?;
+    // A mark calls for no command to any datanode.
+    Ok(Outcome { hints: Vec::new(), ..outcome })
 }
 
 pub(super) fn mark_deleted(view: &dyn Read, ids: &[ContainerId]) -> Result<Outcome> {

@@ -113,6 +113,7 @@ fn run(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcome> {
             switch.put(work, &mut rows);
             Ok(Outcome::done(rows, Reply::Empty))
         }
+        Command::SetContainerMarks { containers } => container::set_marks(view, containers),
         Command::MarkReported { containers } => container::mark_reported(view, &containers),
         Command::QueueDeletes { om_sequence, containers } => deletion_log::queue_deletes(view, om_sequence, containers),
         Command::BeginPacking { container, members, without, clean_through } => {

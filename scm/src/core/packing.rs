@@ -89,6 +89,7 @@ pub(super) fn begin(
         spent_ms: stamp.now_ms.max(1),
         reported: false,
         large_blocks: false,
+        mark: None,
     };
     let nodes = match members(view, &into)? {
         Ok(nodes) => nodes,

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ozone_common::id::{ContainerId, DatanodeId};
 
 use super::survey::{Report, Survey};
+use crate::plan::availability::Cause;
 use crate::plan::replication::Health;
 use crate::tables::operation::Operation;
 
@@ -39,6 +40,8 @@ pub(super) struct Basis {
     /// Datanodes that told what they have, or are given up: they do not have what they did not tell of.
     pub answered: BTreeSet<DatanodeId>,
     pub operations: BTreeMap<DatanodeId, Operation>,
+    /// Datanodes that are STALE or DEAD.
+    pub stale: BTreeSet<DatanodeId>,
 }
 
 /// What to look at.
@@ -57,8 +60,11 @@ pub(super) struct Looks {
 /// A container that is not as it should be, or that a node must not leave yet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Finding {
-    /// None while it is not CLOSED, or awaits who may have it.
+    /// `None` if the finding is only about a datanode that is to leave.
     pub health: Option<Health>,
+    pub cause: Option<Cause>,
+    /// Whether the container is CLOSED.
+    pub is_closed: bool,
     /// Copies, or shards, that can be read.
     pub sound: usize,
     /// How many of them can be lost before the container is. Where that happened, or it is not CLOSED, more than any other's: nothing can be done now.
@@ -162,7 +168,7 @@ impl Agenda {
     /// How all containers are, each as of the last look at it.
     pub fn report(&self) -> Report {
         let mut report = Report { to_look_at: self.changed.len() as u64, ..Report::default() };
-        let mut worst: Vec<(usize, Health, usize, ContainerId)> = Vec::new();
+        let mut worst: Vec<(Health, usize, usize, ContainerId, Option<Cause>)> = Vec::new();
         for (id, (finding, _)) in &self.found {
             for node in &finding.needs {
                 let needed = report.needed.entry(*node).or_default();
@@ -174,22 +180,25 @@ impl Agenda {
             let Some(health) = finding.health else { continue };
             *report.counts.entry(health).or_default() += 1;
             if health <= Health::UnderReplicated {
-                worst.push((finding.spare, health, finding.sound, *id));
+                worst.push((health, finding.spare, finding.sound, *id, finding.cause));
+                report.unclosed += u64::from(!finding.is_closed);
+                if let Some(cause) = finding.cause {
+                    *report.causes.entry(cause).or_default() += 1;
+                }
             }
         }
-        let rank = |(spare, health, sound, id): &(usize, Health, usize, ContainerId)| (*health, *spare, *sound, *id);
         if worst.len() > NAMED_MAX {
-            worst.select_nth_unstable_by_key(NAMED_MAX, rank);
+            worst.select_nth_unstable(NAMED_MAX);
             worst.truncate(NAMED_MAX);
         }
-        worst.sort_unstable_by_key(rank);
-        report.worst = worst.into_iter().map(|(_, health, sound, id)| (id, health, sound)).collect();
+        worst.sort_unstable();
+        report.worst = worst.into_iter().map(|(health, _, sound, id, cause)| (id, health, sound, cause)).collect();
         let Counts { closed, misplaced } = match self.last_round {
             Some(last) => last,
             None => self.this_round,
         };
         let others: u64 = report.counts.iter().filter(|(health, _)| **health != Health::Healthy).map(|(_, n)| n).sum();
-        report.counts.insert(Health::Healthy, closed.saturating_sub(others));
+        report.counts.insert(Health::Healthy, closed.saturating_sub(others - report.unclosed));
         report.misplaced = misplaced;
         report
     }
@@ -220,7 +229,7 @@ mod tests {
         let seen: BTreeSet<u64> = looks.ids.iter().map(|id| id.get()).chain(passed.iter().copied()).collect();
         let finding = |n: &u64| {
             let (health, sound, spare) = (Some(Health::UnderReplicated), 1 + bad.get(n)?, *bad.get(n)?);
-            Some((id(*n), Finding { health, sound, spare, needs: Vec::new(), bytes: 1 }))
+            Some((id(*n), Finding { health, cause: None, is_closed: true, sound, spare, needs: Vec::new(), bytes: 1 }))
         };
         let findings = seen.iter().filter_map(finding).collect();
         let (closed, end) = (passed.len() as u64, (end <= ALL).then_some(end));

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ozone_common::id::{ContainerId, DatanodeId};
-use ozone_common::replication::Replication;
+use ozone_common::replication::{Redundancy, Replication};
 use ozone_common::telemetry::RateLimit;
 use ozone_common::{ErrorCode, Result};
 use ozone_proto::scm::v1::{CloseContainer, DeleteReplica, node_command};
@@ -23,6 +23,7 @@ use crate::observe::nodes::SeenNode;
 use crate::observe::replica_map::SeenReplica;
 use crate::observe::usage::Usage;
 use crate::plan::container_close::{Content, Limits, Loss, Replica, Step, loss, plan};
+use crate::plan::marks;
 use crate::scm::{Scm, storage};
 use crate::tables::container::{self, Container, ContainerState, Phase};
 
@@ -72,7 +73,7 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
 /// What a look found that has to be logged.
 #[derive(Default)]
 struct Found {
-    /// A replica of these was reported for the first time.
+    /// A member reported a block of these for the first time.
     reported: Vec<ContainerId>,
     close: Vec<ContainerId>,
     closed: Vec<(ContainerId, Vec<DatanodeId>)>,
@@ -242,7 +243,8 @@ impl Closer {
                 none => none.insert(self.lost(leading)?),
             };
             let replicas = self.replicas(id);
-            if !container.reported && !replicas.is_empty() {
+            let has_block = |replica: &Replica| replica.content == Content::Some && container.has(replica.node);
+            if !container.reported && replicas.iter().any(has_block) {
                 found.reported.push(id);
             }
             let step = match is_open && container.members.iter().any(|member| cut_off.contains(&(id, *member))) {
@@ -290,7 +292,22 @@ impl Closer {
             spent_close_ms: config.spent_close_after.as_millis(),
             full_placement,
         };
-        plan(container, replicas, lost, self.scm.now_ms(), &limits)
+        let step = plan(container, replicas, lost, self.scm.now_ms(), &limits);
+        if container.state != ContainerState::Closed || replicas.iter().any(|replica| replica.content == Content::Some)
+        {
+            return step;
+        }
+        let deleted: Vec<_> = self.scm.seen.lock().replicas.get(container.id).map(|(_, it)| it.deleted()).collect();
+        // If every id has a tombstone, no replica anywhere can hold a live block.
+        let is_spent = deleted
+            .iter()
+            .any(|count| *count == container.next_local.checked_sub(1).filter(|ids| *ids > 0) && count.is_some());
+        match step {
+            _ if is_spent && !matches!(container.replication.redundancy, Redundancy::EcPacked(_)) => Step::Delete,
+            // Replicas that went back in time look empty too, and the real ones may still return.
+            Step::Delete if !deleted.iter().any(|count| marks::explains_emptiness(container, *count)) => Step::Nothing,
+            step => step,
+        }
     }
 
     /// Nodes that have lost their replicas: those that are dead, and those without a disk that works.

@@ -3,9 +3,11 @@
 //! ```text
 //!  CLOSED and rested, or packed and a third deleted ─▶ another container is opened ─▶ a datanode writes the blocks there ─▶ closed ─▶ read there, the old one goes
 //! ```
-//! What is under way is in the tables ([`crate::core::packing`]), and datanodes tell what they are writing. So a new leader goes on with it; what nobody writes any more is given up, and begun anew.
+//! What is under way is in the tables ([`crate::core::packing`]), and datanodes tell what they are writing.
+//! A packing is given up and begun again if its writer stops, if its source changes other than by deletes, or if the
+//! leader changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,10 +26,13 @@ use tokio_util::sync::CancellationToken;
 use crate::core::Command;
 use crate::core::packing::Step;
 use crate::execute::pending_deletes::Sweep;
+use crate::execute::reconcile::observe;
 use crate::executor::address;
 use crate::leading::Leading;
 use crate::observe::replica_map::SeenReplica;
+use crate::plan::compare::Comparison;
 use crate::plan::container_close::elapsed_ms;
+use crate::plan::marks;
 use crate::plan::placement::place;
 use crate::scm::{Scm, storage};
 use crate::tables::container::{self, Container, ContainerState, Phase};
@@ -38,8 +43,9 @@ use crate::tables::packing::{self, Packing};
 const INTERVAL: Duration = Duration::from_secs(5);
 /// LIMIT: packed containers of which a turn finds out how much was deleted.
 const LOOKS_MAX: usize = 1000;
-/// LIMIT: containers being packed at a time.
-const PACKINGS_MAX: usize = 4;
+/// LIMIT: containers being packed at a time: one for every two datanodes, and at least four.
+const DATANODES_PER_PACKING: usize = 2;
+const PACKINGS_MIN: usize = 4;
 /// Who was told to pack one and does not say that it does has not heard of it.
 const HEARD_AFTER: Duration = Duration::from_secs(10);
 /// LIMIT: ranges of deleted blocks in one command. Beyond, the rest stays in the new container as well.
@@ -51,7 +57,7 @@ const SPARSE: u64 = 3;
 
 /// Runs until shutdown.
 pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
-    let mut packer = Packer { scm, term: 0, told: BTreeMap::new(), sweep: None, looked_at: None };
+    let mut packer = Packer { scm, term: 0, active: BTreeMap::new(), sweep: None, looked_at: None };
     let looking = async {
         loop {
             tokio::time::sleep(INTERVAL).await;
@@ -68,12 +74,21 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(looking).await;
 }
 
+/// A packing in progress.
+#[derive(Clone, Copy)]
+struct Active {
+    /// When its writer was told, or when this leader first saw it.
+    since: Duration,
+    /// The token of the source's replicas at the beginning; `None` if another leader began it.
+    source: Option<u32>,
+}
+
 struct Packer {
     scm: Arc<Scm>,
-    /// The term that `told` is about.
+    /// The term that `active` is about.
     term: u64,
-    /// When somebody was told to fill a container, or when it was first seen.
-    told: BTreeMap<ContainerId, Duration>,
+    /// By the container that the ids of the blocks name.
+    active: BTreeMap<ContainerId, Active>,
     /// Of those that may be packed for the first time.
     sweep: Option<Sweep>,
     /// The last of those that are packed whose deletes were looked at.
@@ -87,42 +102,68 @@ impl Packer {
             return Ok(());
         }
         if leading.term != self.term {
-            (self.term, self.told, self.sweep) = (leading.term, BTreeMap::new(), None);
+            // The only scan of all packings in a term. From now on this leader begins every packing itself.
+            let all = packing::all(&*self.scm.log.store()).map_err(storage)?;
+            let active = all.iter().filter(|packing| packing.next.is_some());
+            let since = self.scm.env.clock.boot();
+            self.active = active.map(|packing| (packing.container, Active { since, source: None })).collect();
+            (self.term, self.sweep) = (leading.term, None);
         }
-        let packings = packing::all(&*self.scm.log.store()).map_err(storage)?;
-        let mut free = PACKINGS_MAX;
-        for (packing, into) in packings.iter().filter_map(|packing| Some((packing, packing.next?))) {
-            free = free.saturating_sub(1);
-            if let Some(step) = self.next_step(leading, packing, into)? {
-                tracing::info!(container_id = %packing.container, %into, ?step, "small blocks are being packed");
-                let command = Command::GoOnPacking { container: packing.container, into, step };
-                self.scm.log.propose(None, command).await?;
+        for (id, active) in self.active.clone() {
+            let packing = packing::get(&*self.scm.log.store(), id).map_err(storage)?;
+            let Some((packing, into)) = packing.and_then(|packing| Some((packing, packing.next?))) else {
+                self.active.remove(&id);
+                continue;
+            };
+            if let Some(step) = self.next_step(leading, &packing, into, active)? {
+                tracing::info!(container_id = %id, %into, ?step, "small blocks are being packed");
+                self.scm.log.propose(None, Command::GoOnPacking { container: id, into, step }).await?;
             }
         }
-        self.told.retain(|into, _| packings.iter().any(|packing| packing.next == Some(*into)));
-        let rested = container::in_phase(&*self.scm.log.store(), Phase::Resting, None).map_err(storage)?;
-        let is_new = |container: &Container| packings.binary_search_by_key(&container.id, |it| it.container).is_err();
-        let rested = rested.into_iter().filter(|container| is_new(container) && self.has_rested(container)).collect();
+        let most = PACKINGS_MIN.max(self.scm.candidates(&[])?.len() / DATANODES_PER_PACKING);
+        let mut free = most.saturating_sub(self.active.len());
         if free > 0 {
+            let resting = container::in_phase(&*self.scm.log.store(), Phase::Resting, None).map_err(storage)?;
+            let is_due = |container: &Container| !self.active.contains_key(&container.id) && self.has_rested(container);
+            let rested = resting.into_iter().filter(is_due).collect();
             free -= self.begin_new(leading, rested, free).await?;
         }
-        let packed = |packing: Packing| Some((packing, packing.packed.filter(|_| packing.next.is_none())?));
-        let packed: Vec<_> = packings.into_iter().filter_map(packed).collect();
-        let next = packed.partition_point(|(packing, _)| Some(packing.container) <= self.looked_at);
-        for (packing, packed) in packed.iter().cycle().skip(next).take(packed.len().min(LOOKS_MAX)).copied() {
-            self.looked_at = Some(packing.container);
+        let page = packing::page(&*self.scm.log.store(), self.looked_at, LOOKS_MAX).map_err(storage)?;
+        self.looked_at = page.last().filter(|_| page.len() == LOOKS_MAX).map(|packing| packing.container);
+        for packing in page {
+            let Some(packed) = packing.packed.filter(|_| packing.next.is_none()) else { continue };
             match self.part_lost(&packing, packed)? {
                 Lost::All => {
                     let containers = vec![packing.container];
                     self.scm.log.propose(None, Command::DeleteEmptied { containers }).await?;
                 }
                 Lost::Much(container, packed) if free > 0 => {
-                    free -= usize::from(self.begin(leading, &container, Some(packed), 0).await?);
+                    free -= usize::from(self.begin(leading, &container, Some(*packed), 0).await?);
                 }
                 Lost::Much(..) | Lost::Little => {}
             }
         }
         Ok(())
+    }
+
+    /// Returns the token of a container's replicas if they are complete and alike, so that packing them loses nothing.
+    fn source_token(&self, container: &Container) -> Option<u32> {
+        let replicas = observe(&self.scm.seen.lock(), container.id, &BTreeSet::new());
+        let comparison = Comparison { container, replicas: &replicas };
+        let is_alike = !comparison.members_differ() && comparison.uncovered().next().is_none();
+        let is_complete = self.is_whole(container) && !marks::review(comparison, false).went_back;
+        (is_alike && is_complete).then(|| comparison.token())
+    }
+
+    /// Decides about a packed container that is whole. Its source is deleted once it is in use.
+    fn switch_to(&self, packing: &Packing, active: Active) -> Result<Option<Step>> {
+        let source = self.get(packing.packed.unwrap_or(packing.container))?;
+        let replicas = observe(&self.scm.seen.lock(), source.id, &BTreeSet::new());
+        // A source that restarted or gained blocks meanwhile may have been read while it was incomplete.
+        if active.source != Some(Comparison { container: &source, replicas: &replicas }.token()) {
+            return Ok(Some(Step::GiveUp));
+        }
+        Ok(self.source_token(&source).map(|_| Step::Use))
     }
 
     /// Begins with those that have `rested` and of which no delete is under way, `most` at the most. Gives how many.
@@ -152,7 +193,13 @@ impl Packer {
     }
 
     /// What has come of a container that is being filled.
-    fn next_step(&mut self, leading: Leading, packing: &Packing, into: ContainerId) -> Result<Option<Step>> {
+    fn next_step(
+        &self,
+        leading: Leading,
+        packing: &Packing,
+        into: ContainerId,
+        active: Active,
+    ) -> Result<Option<Step>> {
         let container = self.get(into)?;
         let lost = self.scm.lost(leading, self.scm.env.clock.boot())?;
         if container.members.iter().filter(|member| !lost.contains(member)).count()
@@ -161,28 +208,31 @@ impl Packer {
             return Ok(Some(Step::GiveUp));
         }
         let now = self.scm.env.clock.boot();
-        let told = *self.told.entry(into).or_insert(now);
         let seen = self.scm.seen.lock();
         let is_done = seen.nodes.iter().any(|(_, node)| node.packed.contains(&into));
         let goes_on = seen.nodes.iter().any(|(_, node)| node.copying.contains(&into));
         drop(seen);
         Ok(match container.state {
             ContainerState::Open if is_done => Some(Step::Written),
-            ContainerState::Open if goes_on || now.saturating_sub(told) < HEARD_AFTER => None,
+            ContainerState::Open if goes_on || now.saturating_sub(active.since) < HEARD_AFTER => None,
             ContainerState::Closing if packing.is_written => None,
             // The replicator has what was lost meanwhile made anew.
-            ContainerState::Closed if packing.is_written => self.is_whole(&container).then_some(Step::Use),
+            ContainerState::Closed if packing.is_written && !self.is_whole(&container) => None,
+            ContainerState::Closed if packing.is_written => self.switch_to(packing, active)?,
             _ => Some(Step::GiveUp),
         })
     }
 
-    /// Whether every member has a sound replica, each for its place where there are places.
+    /// Whether every member has a sound replica, and each packed shard has the blocks that the mark records.
     fn is_whole(&self, container: &Container) -> bool {
         let seen = self.scm.seen.lock();
         let has_places = container.replication.scheme().is_some();
         let is_sound = |(node, place): (&DatanodeId, u32)| {
             let mut replicas = seen.replicas.get(container.id);
-            let fits = |replica: &SeenReplica| !has_places || replica.place() == place;
+            let fits = |replica: &SeenReplica| {
+                let blocks = marks::shard_blocks(container, place).map(u64::from);
+                !has_places || replica.place() == place && blocks == Some(replica.blocks())
+            };
             replicas
                 .any(|(holder, replica)| holder == *node && replica.state() == ReplicaState::Closed && fits(replica))
         };
@@ -214,7 +264,9 @@ impl Packer {
         drop(seen);
         Ok(match u64::from(packing.deleted) {
             _ if stored == 0 => Lost::All,
-            deleted if deleted * SPARSE >= stored => Lost::Much(self.get(packing.container)?, packed),
+            deleted if deleted * SPARSE >= stored => {
+                Lost::Much(Box::new(self.get(packing.container)?), Box::new(packed))
+            }
             _ => Lost::Little,
         })
     }
@@ -232,6 +284,7 @@ impl Packer {
             return Ok(false);
         };
         let replication = Replication { redundancy: Redundancy::EcPacked(scheme), ..from.replication };
+        let Some(source) = self.source_token(from) else { return Ok(false) };
         let Ok(usable) = self.scm.usable(replication, &[])? else { return Ok(false) };
         let members = place(replication, &usable, &mut |n| self.scm.env.rng.below(n));
         // Who has the blocks, or most of them, writes them; another one each time.
@@ -247,6 +300,8 @@ impl Packer {
             last = 0;
         }
         let begin = Command::BeginPacking { container: container.id, members, without: last, clean_through };
+        // ORDER: before the command, whose outcome may stay unknown.
+        self.active.insert(container.id, Active { since: self.scm.env.clock.boot(), source: Some(source) });
         let into = match self.scm.log.propose(None, begin).await {
             Ok(answer) => opened(answer)?,
             // Its last deletes are still on their way.
@@ -271,7 +326,6 @@ impl Packer {
         };
         let is_told = self.scm.queues.send(writer, leading.term, node_command::Command::Pack(command));
         tracing::info!(container_id = %container.id, from = %from.id, into = %id, %writer, is_told, "small blocks are to be packed");
-        self.told.insert(id, self.scm.env.clock.boot());
         Ok(true)
     }
 
@@ -289,7 +343,7 @@ impl Packer {
 enum Lost {
     Little,
     /// Of this container, whose blocks are in the other.
-    Much(Container, Container),
+    Much(Box<Container>, Box<Container>),
     All,
 }
 

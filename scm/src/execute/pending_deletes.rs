@@ -99,6 +99,7 @@ mod tests {
                 spent_ms: 1,
                 reported: true,
                 large_blocks: false,
+                mark: None,
             };
             container.put(&mut rows, None);
         }

@@ -1,58 +1,215 @@
-//! Members of a container take the deletes that others of them know of. All else that was committed each of them has.
+//! Sends merge commands to replicas that differ from others ([`crate::plan::compare`]).
 
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::time::Duration;
+
+use bytes::Bytes;
 use ozone_common::id::{ContainerId, DatanodeId};
 use ozone_common::replication::Redundancy;
 use ozone_common::{Error, ErrorCode, Result};
-use ozone_proto::scm::v1::{ReplicaState, ReplicateContainer, node_command};
+use ozone_proto::scm::v1::{ReplicateContainer, node_command};
 
+use crate::core::Command;
 use crate::executor::address;
 use crate::leading::Leading;
-use crate::scm::{Scm, storage};
-use crate::tables::container::{self, ContainerState};
+use crate::observe::replica_map::SeenReplica;
+use crate::plan::compare::{Comparison, Observed};
+use crate::scm::{Scm, Seen, storage};
+use crate::tables::container::{self, Container, ContainerState};
+use crate::tables::container_mark::Mark;
 use crate::tables::node;
 
-/// Has a node take the deletes that `others` know of. False where its queue is full.
-pub(super) fn catch_up(
-    scm: &Scm,
-    leading: Leading,
-    id: ContainerId,
-    epoch: u32,
-    to: DatanodeId,
-    others: &[DatanodeId],
-) -> Result<bool> {
-    let store = scm.log.store();
-    let mut sources = Vec::with_capacity(others.len());
-    for other in others {
-        sources.extend(node::get(&*store, *other).map_err(storage)?.as_ref().map(address));
-    }
-    let (container, only_deletes) = (id.get(), true);
-    let command = ReplicateContainer { container, epoch, sources, only_deletes, ..ReplicateContainer::default() };
-    Ok(scm.queues.send(to, leading.term, node_command::Command::Replicate(command)))
+/// LIMIT: replicas whose merges are tracked. Further ones wait for their turn.
+const TRACKED_MAX: usize = 20_000;
+/// LIMIT: copies and merges that one datanode has to do before it is sent no further merge.
+const PER_NODE_MAX: usize = 64;
+/// A merge that changed nothing is repeated after the first pause, which doubles up to the second.
+const PAUSES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(300)];
+
+/// Returns the reported replicas of a container.
+pub(super) fn observe(seen: &Seen, id: ContainerId, stale: &BTreeSet<DatanodeId>) -> Vec<Observed> {
+    let one = |(node, replica): (DatanodeId, &SeenReplica)| {
+        let (process, merged) = (seen.nodes.get(node), seen.replicas.merged(id, replica));
+        Observed {
+            node,
+            incarnation: process.map(|process| process.incarnation).unwrap_or_default(),
+            is_current: process.is_some_and(|process| process.speaks) && !stale.contains(&node),
+            state: replica.state(),
+            digest: replica.digest().copied(),
+            place: replica.place(),
+            blocks: replica.blocks() as u32,
+            deleted: replica.deleted(),
+            block_ids: replica.block_ids(),
+            merged: merged.token,
+            revision: merged.revision,
+        }
+    };
+    seen.replicas.get(id).map(one).collect()
 }
 
-/// An admin does not want to wait until members were seen to differ for a while: each that has a sound replica asks the others.
+/// A replica that has to merge others.
+pub(super) struct Behind {
+    pub container: Container,
+    pub node: DatanodeId,
+    /// The other replicas, each with its shard.
+    sources: Vec<(DatanodeId, u32)>,
+    token: u32,
+}
+
+impl Behind {
+    /// Returns the merge of all other replicas into the one on `node`, if there are others.
+    pub fn of(comparison: Comparison<'_>, node: DatanodeId) -> Option<Self> {
+        let container = comparison.container;
+        let shard = |replica: &Observed| match (container.replication.redundancy, replica.place) {
+            (Redundancy::Ec(_), 0) => container.place(replica.node),
+            (Redundancy::Ec(_), place) => place,
+            _ => 0,
+        };
+        let others = comparison.sources().filter(|replica| replica.node != node);
+        let sources: Vec<_> = others.map(|replica| (replica.node, shard(replica))).collect();
+        let can_merge = !sources.is_empty() && !matches!(container.replication.redundancy, Redundancy::EcPacked(_));
+        can_merge.then(|| Self { container: container.clone(), node, sources, token: comparison.token() })
+    }
+
+    /// Sends the command, and returns false if the datanode's queue is full. With `skips_lost` the merge gives up on
+    /// blocks that no replica can read.
+    fn send(&self, scm: &Scm, leading: Leading, skips_lost: bool) -> Result<bool> {
+        let (store, container) = (scm.log.store(), &self.container);
+        let mut sources = Vec::with_capacity(self.sources.len());
+        for (source, _) in &self.sources {
+            // The token vouches for all sources, so none may be left out.
+            let record = node::get(&*store, *source).map_err(storage)?;
+            sources.push(address(&record.ok_or_else(|| Error::internal(format!("datanode {source} has no record")))?));
+        }
+        let mut members = container.members.clone();
+        if !container.has(self.node) {
+            // A shard that is being moved takes the place that it was made for.
+            let seen = scm.seen.lock();
+            let place = seen.replicas.get(container.id).find(|(node, _)| *node == self.node).map(|(_, it)| it.place());
+            let at = place.and_then(|place| place.checked_sub(1)).filter(|_| container.replication.scheme().is_some());
+            match at.and_then(|at| members.get_mut(at as usize)) {
+                Some(member) => *member = self.node,
+                None => members.push(self.node),
+            }
+        }
+        let command = ReplicateContainer {
+            container: container.id.get(),
+            epoch: container.epoch,
+            sources,
+            shards: self.sources.iter().map(|(_, shard)| *shard).collect(),
+            members: members.iter().map(|member| Bytes::copy_from_slice(member.as_bytes())).collect(),
+            scheme: container.replication.scheme().map(|scheme| scheme.to_string()).unwrap_or_default(),
+            only_deletes: true,
+            merge: self.token,
+            partial: skips_lost,
+            ..ReplicateContainer::default()
+        };
+        Ok(scm.queues.send(self.node, leading.term, node_command::Command::Replicate(command)))
+    }
+}
+
+/// The progress of one replica's merges.
+#[derive(Clone, Copy)]
+struct Progress {
+    token: u32,
+    /// When the next command may be sent, in boot time.
+    due: Duration,
+    pause: Duration,
+    is_counted: bool,
+}
+
+/// The merges that the leader is waiting for.
+#[derive(Default)]
+pub(super) struct Merges(BTreeMap<(ContainerId, DatanodeId), Progress>);
+
+impl Merges {
+    /// Returns the containers concerned. The replicator looks at them in every iteration.
+    pub fn containers(&self) -> BTreeSet<ContainerId> {
+        self.0.keys().map(|(id, _)| *id).collect()
+    }
+
+    /// Takes in the result of a look, and sends the commands that are due if `leading` is given.
+    ///
+    /// A difference must be seen twice, because deletes that are in flight resolve most of them.
+    pub fn drive(&mut self, scm: &Scm, leading: Option<Leading>, now: Duration, behind: &[Behind]) -> Result<()> {
+        let before = std::mem::take(&mut self.0);
+        let key = |behind: &Behind| (behind.container.id, behind.node);
+        let (known, new): (Vec<&Behind>, Vec<&Behind>) = behind.iter().partition(|it| before.contains_key(&key(it)));
+        let mut sent = HashMap::<DatanodeId, usize>::new();
+        for behind in known {
+            let progress = self.0.entry(key(behind)).or_insert(before[&key(behind)]);
+            if progress.token != behind.token {
+                *progress = Progress { token: behind.token, due: now, pause: PAUSES[0], ..*progress };
+            }
+            let Some(leading) = leading.filter(|_| now >= progress.due) else { continue };
+            let sent = sent.entry(behind.node).or_default();
+            let is_busy = scm.seen.lock().nodes.get(behind.node).is_none_or(|node| {
+                node.copying.contains(&behind.container.id) || node.copying.len() + *sent >= PER_NODE_MAX
+            });
+            if is_busy || !behind.send(scm, leading, false)? {
+                continue;
+            }
+            *sent += 1;
+            if !progress.is_counted {
+                scm.metrics.catch_ups.increment(1);
+                tracing::info!(container_id = %behind.container.id, datanode = %behind.node, "merging replicas that differ");
+            }
+            let pause = (progress.pause * 2).min(PAUSES[1]);
+            *progress = Progress { due: now + progress.pause, pause, is_counted: true, ..*progress };
+        }
+        for behind in new.into_iter().take(TRACKED_MAX.saturating_sub(self.0.len())) {
+            self.0.insert(key(behind), Progress { token: behind.token, due: now, pause: PAUSES[0], is_counted: false });
+        }
+        Ok(())
+    }
+}
+
+fn find(scm: &Scm, id: ContainerId) -> Result<(Leading, Container)> {
+    let found = container::get(&*scm.log.store(), id).map_err(storage)?;
+    let not_yet = || Error::new(ErrorCode::Unavailable, "this member of the SCM has only just begun to lead");
+    scm.leadership.now().zip(found).ok_or_else(not_yet)
+}
+
+/// Tells every sound member to merge all other replicas.
+fn merge_now(scm: &Scm, leading: Leading, container: &Container, skips_lost: bool) -> Result<()> {
+    let stale = scm.stale(scm.env.clock.boot())?;
+    let replicas = observe(&scm.seen.lock(), container.id, &stale);
+    let comparison = Comparison { container, replicas: &replicas };
+    for behind in comparison.sound_members().filter_map(|member| Behind::of(comparison, member.node)) {
+        if !behind.send(scm, leading, skips_lost)? {
+            let text = format!("the command queue of datanode {} is full; try again later", behind.node);
+            return Err(Error::new(ErrorCode::Unavailable, text));
+        }
+    }
+    Ok(())
+}
+
+/// Merges the replicas of a container at an admin's request, whether they differ or not.
 pub(crate) fn reconcile(scm: &Scm, id: ContainerId) -> Result<()> {
-    let (Some(leading), Some(container)) =
-        (scm.leadership.now(), container::get(&*scm.log.store(), id).map_err(storage)?)
-    else {
-        return Err(Error::new(ErrorCode::Unavailable, "this member of the SCM has only just begun to lead"));
-    };
+    let (leading, container) = find(scm, id)?;
     if container.state != ContainerState::Closed || matches!(container.replication.redundancy, Redundancy::EcPacked(_))
     {
         let text =
             format!("container {id} is {} {}: its replicas cannot be compared", container.state, container.replication);
         return Err(Error::invalid(text));
     }
-    let closed: Vec<DatanodeId> = {
-        let seen = scm.seen.lock();
-        let sound = seen.replicas.get(id).filter(|(_, replica)| replica.state() == ReplicaState::Closed);
-        sound.map(|(node, _)| node).filter(|node| container.has(*node)).collect()
-    };
-    for node in &closed {
-        let others: Vec<DatanodeId> = closed.iter().filter(|other| *other != node).copied().collect();
-        if !others.is_empty() && !catch_up(scm, leading, id, container.epoch, *node, &others)? {
-            return Err(Error::new(ErrorCode::Unavailable, format!("datanode {node} has too much to do")));
-        }
+    merge_now(scm, leading, &container, false)
+}
+
+/// Resets a container's mark at an admin's request, and lets merges give up on blocks that no replica can read.
+pub(crate) async fn accept_loss(scm: &Scm, id: ContainerId) -> Result<()> {
+    let (leading, container) = find(scm, id)?;
+    if matches!(container.replication.redundancy, Redundancy::EcPacked(_)) {
+        // Without its mark, a shard that went back in time would be used to compute wrong parity.
+        let text = format!("cannot accept the loss of packed container {id}: delete or rewrite its keys instead");
+        return Err(Error::invalid(text));
     }
-    Ok(())
+    tracing::warn!(container_id = %id, mark = ?container.mark, "an admin accepted the loss of blocks");
+    let containers = vec![(id, container.mark.clone(), Mark::default())];
+    scm.log.propose(None, Command::SetContainerMarks { containers }).await?;
+    scm.wakeups.look_at(vec![id]);
+    match container.state {
+        ContainerState::Closed => merge_now(scm, leading, &container, true),
+        _ => Ok(()),
+    }
 }

@@ -20,8 +20,8 @@ use crate::tables::sequence::Sequence;
 
 /// LIMIT: containers looked at for a plan of which nothing is carried out.
 const LOOKS: usize = 50_000;
-/// LIMIT: replicas moved at a time.
-const MOVES_MAX: usize = 8;
+/// LIMIT: replicas moved at a time: one for each datanode, and at least this many.
+const MOVES_MIN: usize = 8;
 
 /// What the balancer would begin now with this threshold, where it runs. Nothing is changed.
 pub(crate) async fn rehearse(scm: &Arc<Scm>, threshold: f64) -> Result<Moves> {
@@ -72,7 +72,7 @@ impl Replicator {
         let mean = mean_fullness(&targets.nodes);
         let mut begun = Moves::new();
         for (reason, from, wanted) in &survey.moves {
-            if self.moving.len() >= MOVES_MAX {
+            if self.moving.len() >= MOVES_MIN.max(targets.nodes.len()) {
                 break;
             }
             let (reason, from, container) = (*reason, *from, &wanted.container);

@@ -26,12 +26,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::agenda::{Agenda, Looks};
 use super::in_flight::{Ask, InFlight, REMOVAL_LIFE_MS};
-use super::reconcile::catch_up;
-use super::survey::{Behind, Move, Moves, Reason, Report, Surroundings, Survey, Wanted, survey};
+use super::reconcile::Merges;
+use super::survey::{Move, Moves, Reason, Report, Surroundings, Survey, Wanted, survey};
 use super::targets::Targets;
 use crate::core::Command;
 use crate::executor::address;
 use crate::leading::Leading;
+use crate::plan::availability::Cause;
 use crate::plan::placement::Candidate;
 use crate::plan::replication::{Health, Holder, Known, Missing};
 use crate::plan::spread::{Place, crowd};
@@ -39,10 +40,8 @@ use crate::scm::{Scm, Steering, storage};
 use crate::tables::node;
 use crate::tables::operation::Operation;
 
-/// Members that differ for so long are told to catch up, and again after as long. Deletes reach them one after another.
-const CATCH_UP_AFTER: Duration = Duration::from_secs(15);
-/// LIMIT: members that are watched for that, about.
-const BEHIND_MAX: usize = 1000;
+/// How long a copy is put off for a replica that is about to catch up. A running merge is waited for to its end.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(60);
 /// LIMIT: containers in one command.
 const BATCH_MAX: usize = 1000;
 
@@ -77,8 +76,9 @@ pub(super) struct Replicator {
     pub term: u64,
     pub in_flight: InFlight,
     pub moving: Moves,
-    /// Members that differ from others, since when or when they were told to catch up.
-    behind: BTreeMap<(ContainerId, DatanodeId), Duration>,
+    merges: Merges,
+    /// Since when copies of these containers have been put off. Entries expire.
+    catching_up: BTreeMap<ContainerId, Duration>,
     agenda: Agenda,
     /// See [`Report::at_first`],
     at_first: BTreeMap<DatanodeId, (u64, u64)>,
@@ -94,18 +94,25 @@ enum Next {
 
 impl Replicator {
     pub(super) fn new(scm: Arc<Scm>) -> Self {
-        let (in_flight, moving, behind, agenda, at_first, moved) = Default::default();
-        Self { scm, term: 0, in_flight, moving, behind, agenda, at_first, moved }
+        let (in_flight, moving, merges, catching_up, agenda, at_first, moved) = Default::default();
+        Self { scm, term: 0, in_flight, moving, merges, catching_up, agenda, at_first, moved }
     }
 
     async fn turn(&mut self) -> Result<Next> {
         // Taken in any case: where nobody leads, or in safe mode, they are not waited for. All containers are looked at afterwards.
         let changed = self.scm.wakeups.take_copies();
-        let Some(leading) = self.scm.leadership.now() else { return Ok(Next::InTime) };
-        if self.scm.seen.lock().safe_mode.is_on() {
+        let Some(leading) = self.scm.leadership.now() else {
+            // Only the leader's report is up to date.
+            self.publish(Report::default());
+            self.term = 0;
+            return Ok(Next::InTime);
+        };
+        let now = self.scm.env.clock.boot();
+        // In safe mode nothing is changed. Health is reported once absent datanodes count as STALE.
+        let in_safe_mode = self.scm.seen.lock().safe_mode.is_on();
+        if in_safe_mode && now.saturating_sub(self.scm.started) < self.scm.intervals().stale {
             return Ok(Next::InTime);
         }
-        let now = self.scm.env.clock.boot();
         if leading.term != self.term {
             *self = Self { term: leading.term, ..Self::new(self.scm.clone()) };
         }
@@ -114,7 +121,7 @@ impl Replicator {
         let mut targets = Targets::new(self.scm.candidates(&[])?, &self.in_flight);
         let around = Surroundings::new(&self.scm, leading, now, steering, &targets.nodes)?;
         let mut looks = self.agenda.next(changed, around.basis.clone(), targets.room(&self.in_flight));
-        looks.ids.extend(self.moving.keys().chain(self.behind.keys().map(|(id, _)| id)));
+        looks.ids.extend(self.moving.keys().copied().chain(self.merges.containers()));
         let mut survey = match self.survey(around, looks.clone()).await {
             Ok(survey) => survey,
             Err(error) => {
@@ -124,21 +131,47 @@ impl Replicator {
             }
         };
         self.agenda.take_in(&looks, &mut survey);
+        if in_safe_mode {
+            let report = self.report();
+            self.publish(report);
+            return Ok(Next::InTime);
+        }
+        // ORDER: before any change of members, which a mark may have to qualify.
+        for containers in survey.marks.chunks(BATCH_MAX) {
+            self.scm.log.propose(None, Command::SetContainerMarks { containers: containers.to_vec() }).await?;
+        }
+        for (id, ..) in survey.marks.iter().filter(|(.., mark)| mark.is_lost) {
+            tracing::error!(
+                container_id = %id,
+                "all replicas lack blocks that the container had; bring back the datanodes or disks that hold them, \
+                 or run `ozone admin container accept-loss`"
+            );
+        }
         self.scm.wakeups.settle(std::mem::take(&mut survey.settle));
         for containers in survey.close.chunks(BATCH_MAX) {
             self.scm.log.propose(None, Command::CloseContainers { containers: containers.to_vec() }).await?;
         }
         // An admin may have stopped it during the look.
         let steering = self.scm.steering().await?;
+        self.merges.drive(&self.scm, steering.repairs.then_some(leading), now, &survey.behind)?;
         if steering.repairs {
             self.repair(leading, now, steering, looks.copies, &mut targets, &mut survey).await?;
         }
         let report = self.report();
         self.settle(&report).await?;
-        let few: u64 = report.counts.range(..=Health::UnderReplicated).map(|(_, count)| count).sum();
-        self.scm.metrics.containers_under_replicated.set(few as f64);
-        *self.scm.replication.lock() = report;
+        self.publish(report);
         Ok(if self.agenda.is_in_haste() { Next::AtOnce } else { Next::InTime })
+    }
+
+    /// Makes a report visible to admins, in metrics and in the readiness response.
+    fn publish(&self, report: Report) {
+        let metrics = &self.scm.metrics;
+        let few: u64 = report.counts.range(..=Health::UnderReplicated).map(|(_, count)| count).sum();
+        metrics.containers_under_replicated.set(few as f64);
+        metrics.containers_missing.set(report.count(Health::Missing) as f64);
+        metrics.containers_unhealthy.set(report.count(Health::Unhealthy) as f64);
+        metrics.containers_divergent.set(report.caused_by(Cause::ReplicasDiffer) as f64);
+        *self.scm.replication.lock() = report;
     }
 
     fn report(&mut self) -> Report {
@@ -164,6 +197,7 @@ impl Replicator {
     fn refresh(&mut self, now: Duration) {
         let seen = self.scm.seen.lock();
         self.in_flight.refresh(&seen.nodes, &seen.replicas, now);
+        self.catching_up.retain(|_, since| now.saturating_sub(*since) < 10 * CATCH_UP_WAIT);
         // What was asked for and did not come is begun anew.
         let is_there = |id: &ContainerId, to: &DatanodeId| {
             let mut replicas = seen.replicas.get(*id);
@@ -176,6 +210,7 @@ impl Replicator {
     pub(super) async fn survey(&self, mut around: Surroundings, looks: Looks) -> Result<Survey> {
         let scm = self.scm.clone();
         (around.moving, around.removing) = (self.moving.clone(), self.in_flight.removals());
+        around.differed = self.merges.containers();
         let survey = tokio::task::spawn_blocking(move || survey(&scm, &around, &looks));
         survey.await.map_err(|error| Error::internal(format!("a look at containers: {error}")))?
     }
@@ -207,7 +242,6 @@ impl Replicator {
                 self.in_flight.add(id, node, Ask::Remove, asked);
             }
         }
-        self.catch_up(leading, now, &survey.behind)?;
         self.moving = std::mem::take(&mut survey.moving);
         self.copy(leading, now, copies, targets, survey)?;
         survey.moves.retain(|(reason, ..)| steering.balances || *reason != Reason::Full);
@@ -220,27 +254,12 @@ impl Replicator {
         Ok(())
     }
 
-    /// Has members delete what others were told to. What a writer that died left on some only differs until its grant is over, whatever is told.
-    fn catch_up(&mut self, leading: Leading, now: Duration, behind: &[Behind]) -> Result<()> {
-        let before = std::mem::take(&mut self.behind);
-        for Behind { container, epoch, node, others } in behind {
-            let key = (*container, *node);
-            let Some(since) = before.get(&key).copied() else {
-                if self.behind.len() < BEHIND_MAX {
-                    self.behind.insert(key, now);
-                }
-                continue;
-            };
-            self.behind.insert(key, since);
-            if now.saturating_sub(since) < CATCH_UP_AFTER {
-                continue;
-            }
-            if catch_up(&self.scm, leading, *container, *epoch, *node, others)? {
-                tracing::debug!(container_id = %container, datanode = %node, "a replica differs from others; it is told to catch up with their deletes");
-                self.behind.insert(key, now);
-            }
+    /// Whether to put a copy off because an existing replica is catching up. The last readable copies never wait.
+    pub(super) fn waits_for_catch_up(&mut self, wanted: &Wanted, now: Duration) -> bool {
+        if wanted.update.is_none() || wanted.spare == 0 {
+            return false;
         }
-        Ok(())
+        now.saturating_sub(*self.catching_up.entry(wanted.container.id).or_insert(now)) < CATCH_UP_WAIT
     }
 
     /// Has nodes copy what is needed most: about `most` copies begin.
@@ -259,7 +278,13 @@ impl Replicator {
             if targets.is_exhausted() || begun >= most {
                 break;
             }
-            for missing in self.in_flight.not_begun(wanted.container.id, &wanted.missing, now) {
+            let mut needed = wanted.missing.clone();
+            if self.waits_for_catch_up(wanted, now) {
+                let shard = wanted.update.map_or(0, |node| wanted.container.place(node));
+                let at = needed.iter().position(|missing| [0, shard].contains(&missing.shard));
+                at.into_iter().for_each(|at| _ = needed.remove(at));
+            }
+            for missing in self.in_flight.not_begun(wanted.container.id, &needed, now) {
                 let Some(target) = self.target(targets, wanted, missing) else { break };
                 if !self.ask(leading, now, wanted, missing, target)? {
                     break;
@@ -280,7 +305,9 @@ impl Replicator {
     pub(super) fn target(&self, targets: &Targets, wanted: &Wanted, missing: Missing) -> Option<DatanodeId> {
         let (id, container) = (wanted.container.id, &wanted.container);
         let fits = |candidate: &Candidate| {
-            missing.can_be_on(candidate.id, container, &wanted.holders) && self.can_take(candidate, wanted)
+            missing.can_be_on(candidate.id, container, &wanted.holders)
+                && !wanted.kept.contains(&candidate.id)
+                && self.can_take(candidate, wanted)
         };
         // Apart from all that have it, and from those that are about to: also of this turn.
         let members =
@@ -297,13 +324,9 @@ impl Replicator {
         let is_idle = |node: &DatanodeId| {
             targets.get(*node).is_some_and(|candidate| candidate.healthy) && !self.in_flight.has(id, *node)
         };
-        let update = wanted.update.filter(is_idle);
-        // What differs may have to go first: not where only one copy is left that can be read, nor where there may be no room for another.
-        let has_room = update.and_then(|node| targets.get(node)).is_some_and(|node| self.can_take(node, wanted));
-        let target = if wanted.sound > 1 && has_room { update.or(other) } else { other.or(update) };
         // One after the other: each of them loses what it has first.
         let is_alone = || self.in_flight.makers(id).next().is_none();
-        target.or_else(|| missing.renew.filter(|node| is_idle(node) && is_alone()))
+        other.or_else(|| missing.renew.filter(|node| is_idle(node) && is_alone()))
     }
 
     /// Whether a node that takes more is up to another replica of what is `wanted`.
@@ -350,6 +373,8 @@ impl Replicator {
             members,
             packed: matches!(container.replication.redundancy, Redundancy::EcPacked(_)),
             only_deletes: false,
+            merge: 0,
+            keep_existing: !wanted.holders.iter().any(|holder| holder.node == target && holder.replica != Known::Lost),
             bytes: wanted.used,
             media: Media::from(container.replication.media) as i32,
             // What is there goes first.
@@ -378,8 +403,13 @@ impl Replicator {
         // What is left of a damaged shard may be needed for others, and of copies once none is whole; each window is verified.
         let has_sound = |holder: &Holder| wanted.container.has(holder.node) && holder.sound().is_some();
         let takes_damaged = is_shard || !wanted.holders.iter().any(has_sound);
+        // Without sound parity the groups of a packed container are made from the lists, which must be complete.
+        let is_parity = |holder: &Holder| holder.place as usize > wanted.container.replication.readable_from();
+        let needs_lists = matches!(wanted.container.replication.redundancy, Redundancy::EcPacked(_))
+            && !wanted.holders.iter().any(|holder| has_sound(holder) && is_parity(holder) && holder.place != made);
         let rank = |holder: &Holder, shard: u32| match holder.sound() {
             Some(_) => Some(0),
+            None if needs_lists && holder.replica == Known::Reported(ReplicaState::Unhealthy, None) => None,
             None => (takes_damaged && holder.is_damaged() && !(is_shard && shard == made)).then_some(1),
         };
         let others = wanted.container.members.iter().zip(1..).filter(|(node, _)| **node != target);

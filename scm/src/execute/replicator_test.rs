@@ -1,6 +1,7 @@
 //! The replicator's decisions on an SCM without connections.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ozone_common::env::Env;
 use ozone_common::id::{ContainerId, DatanodeId};
@@ -10,6 +11,7 @@ use ozone_proto::scm::v1::{ContainerReplicaReport, NodeReport, ReplicaState};
 
 use super::agenda::Looks;
 use super::in_flight::Ask;
+use super::reconcile::observe;
 use super::replicator::Replicator;
 use super::survey::{DIFFERS_MAX, Move, Reason, Surroundings, Survey, Wanted};
 use super::targets::Targets;
@@ -17,9 +19,12 @@ use crate::leading::Leading;
 use crate::log::{ReplicatedLog, Wakeups};
 use crate::log_test::LocalLog;
 use crate::observe::topology::Topology;
+use crate::plan::availability::Cause;
+use crate::plan::compare::Comparison;
 use crate::plan::replication::{Health, Holder, Known, Missing};
 use crate::scm::Scm;
 use crate::tables::container::{Container, ContainerState};
+use crate::tables::container_mark::Mark;
 use crate::tables::node::Node;
 use crate::tables::operation::Operation;
 use crate::test_support::{config, empty_report, secret};
@@ -41,6 +46,7 @@ fn container(replication: Replication, members: std::ops::RangeInclusive<u8>) ->
         spent_ms: 1,
         reported: true,
         large_blocks: false,
+        mark: None,
     }
 }
 
@@ -174,19 +180,21 @@ async fn a_container_of_which_only_hollow_replicas_are_left_is_missing_once_nobo
 }
 
 #[tokio::test]
-async fn members_that_may_lack_deletes_are_found() {
+async fn members_that_differ_are_merged_and_not_healthy() {
     // Blocks and digest of the third member, and who may lack what others know of.
     for (replication, blocks, digest, behind) in [
         (Replication::THREE, 1, 9, &[][..]),
         (Replication::THREE, 1, 8, &[1, 2, 3]),
         ("rs-3-2-1024k".parse().unwrap(), 1, 8, &[]),
-        ("rs-3-2-1024k".parse().unwrap(), 2, 8, &[3]),
+        ("rs-3-2-1024k".parse().unwrap(), 2, 8, &[1, 2, 3, 4, 5]),
     ] {
         let container = container(replication, 1..=replication.replicas() as u8);
         let replicator = replicator(&container, &[1, 2, 3, 4, 5], &[1, 2, 3, 4, 5][..replication.replicas()]);
         let other = replica(&container, blocks, digest);
         replicator.scm.seen.lock().replicas.report(id(3), None, &[(container.id, &other)]);
         let survey = look(&replicator).await;
+        let health = survey.findings.first().map(|(_, finding)| (finding.health, finding.cause));
+        assert_eq!(health, behind.first().map(|_| (Some(Health::UnderReplicated), Some(Cause::ReplicasDiffer))));
         let found: Vec<DatanodeId> = survey.behind.iter().map(|behind| behind.node).collect();
         assert_eq!(found, behind.iter().map(|n| id(*n)).collect::<Vec<_>>(), "{replication} {blocks} {digest}");
     }
@@ -206,7 +214,8 @@ async fn a_replica_is_replaced_by_one_that_is_the_same_or_not_at_all() {
     replicator.scm.seen.lock().replicas.report(to, None, &[(container.id, &other)]);
     let survey = look(&replicator).await;
     assert!(survey.members.is_empty() && survey.remove.is_empty());
-    assert_eq!(survey.behind.iter().map(|behind| behind.node).collect::<Vec<_>>(), [to], "it is to catch up");
+    let behind: Vec<DatanodeId> = survey.behind.iter().map(|behind| behind.node).collect();
+    assert_eq!(behind, [1, 2, 3, 4].map(id), "it is to catch up, and the members are to take what only it has");
     let since = survey.moving[&container.id].differs_since;
     assert!(since.is_some());
     replicator.moving = survey.moving;
@@ -216,7 +225,9 @@ async fn a_replica_is_replaced_by_one_that_is_the_same_or_not_at_all() {
     replicator.moving.insert(container.id, Move { differs_since: long_ago, ..moved });
     let survey = look(&replicator).await;
     assert!(survey.moving.is_empty() && survey.members.is_empty());
-    assert_eq!(survey.remove, [(to, container.id)], "it does not");
+    assert_eq!(survey.remove, [], "it may hold blocks that the members lack");
+    report_merged(&replicator, &container, 1..=3, |_| replica(&container, 1, 9));
+    assert_eq!(look(&replicator).await.remove, [(to, container.id)]);
 }
 
 #[tokio::test]
@@ -248,7 +259,16 @@ async fn shards_that_are_made_at_the_same_time_go_to_different_racks() {
     };
     let missing = [4, 5].map(|shard| Missing { shard, renew: None, partial: false });
     let holders: Vec<Holder> = (1..=5).map(holder).collect();
-    let wanted = Wanted { container, holders, missing: missing.to_vec(), update: None, sound: 3, spare: 0, used: 1 };
+    let wanted = Wanted {
+        container,
+        holders,
+        missing: missing.to_vec(),
+        update: None,
+        kept: Vec::new(),
+        sound: 3,
+        spare: 0,
+        used: 1,
+    };
     let targets = Targets::new(replicator.scm.candidates(&[]).unwrap(), &replicator.in_flight);
     let mut racks = Vec::new();
     for missing in missing {
@@ -275,7 +295,8 @@ async fn copies_come_from_the_same_rack_where_they_can_and_few_from_others() {
     let replica = Known::Reported(ReplicaState::Closed, Some([9; 32]));
     let holder = |n| Holder { node: id(n), operation: Operation::InService, replica: replica.clone(), place: 0 };
     let holders = (1..=3).map(holder).collect();
-    let wanted = Wanted { container, holders, missing: Vec::new(), update: None, sound: 3, spare: 0, used: 1 };
+    let wanted =
+        Wanted { container, holders, missing: Vec::new(), update: None, kept: Vec::new(), sound: 3, spare: 0, used: 1 };
     assert_eq!(replicator.sources(&wanted, 0, id(4)), [2, 1, 3].map(id));
     assert_eq!(replicator.sources(&wanted, 0, id(5)), [1, 2, 3].map(id));
     for other in 0..replicator.scm.config.rack_copies as u64 {
@@ -284,4 +305,125 @@ async fn copies_come_from_the_same_rack_where_they_can_and_few_from_others() {
     }
     assert!(replicator.sources(&wanted, 0, id(5)).is_empty(), "the way into its rack is busy");
     assert_eq!(replicator.sources(&wanted, 0, id(4)), [2, 1, 3].map(id), "nothing has to leave this one");
+}
+
+fn report(replicator: &Replicator, n: u8, report: &ContainerReplicaReport) {
+    replicator.scm.seen.lock().replicas.report(id(n), None, &[(ContainerId::new(1).unwrap(), report)]);
+}
+
+/// Has datanodes report that they completed a merge of the present replicas.
+fn report_merged(
+    replicator: &Replicator,
+    container: &Container,
+    nodes: std::ops::RangeInclusive<u8>,
+    replica: impl Fn(u8) -> ContainerReplicaReport,
+) {
+    let replicas = observe(&replicator.scm.seen.lock(), container.id, &Default::default());
+    let merged = Comparison { container, replicas: &replicas }.token();
+    nodes.for_each(|n| report(replicator, n, &ContainerReplicaReport { merged, ..replica(n) }));
+}
+
+fn health(survey: &Survey) -> Option<(Health, Option<Cause>)> {
+    survey.findings.first().and_then(|(_, finding)| Some((finding.health?, finding.cause)))
+}
+
+#[tokio::test]
+async fn stale_datanodes_show_in_the_health_of_open_and_closed_containers_and_start_no_repair() {
+    use ContainerState::{Closed, Closing, Open};
+    for state in [Open, Closing, Closed] {
+        for (replication, stale, expected) in [
+            ("THREE", 0, None),
+            ("THREE", 1, Some(Health::UnderReplicated)),
+            ("THREE", 3, Some(Health::Missing)),
+            ("rs-3-2-1024k", 2, Some(Health::UnderReplicated)),
+            ("rs-3-2-1024k", 3, Some(Health::Missing)),
+        ] {
+            let replication: Replication = replication.parse().unwrap();
+            let container = Container { state, ..container(replication, 1..=replication.replicas() as u8) };
+            let replicator = replicator(&container, &[1, 2, 3, 4, 5, 6], &[1, 2, 3, 4, 5][..replication.replicas()]);
+            let mut around = surroundings(&replicator).await;
+            around.basis.stale = (1..=stale).map(id).collect();
+            let looks = Looks { ids: Default::default(), step: 10, after: 0, copies: 0 };
+            let survey = replicator.survey(around, looks).await.unwrap();
+            assert_eq!(health(&survey), expected.map(|it| (it, Some(Cause::DatanodeDown))), "{state} {replication}");
+            assert!(survey.copy.is_empty() && survey.members.is_empty());
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_container_that_was_never_written_is_not_missing() {
+    for (state, reported, mark, placeholders) in [
+        (ContainerState::Closed, true, Some(Mark::default()), 3),
+        (ContainerState::Closed, true, Some(Mark::default()), 0),
+        (ContainerState::Closing, false, None, 0),
+    ] {
+        let container = Container { state, reported, mark, ..container(Replication::THREE, 1..=3) };
+        let replicator = replicator(&container, &[1, 2, 3], &[]);
+        (1..=placeholders).for_each(|n| report(&replicator, n, &replica(&container, 0, 0)));
+        assert_eq!(health(&look(&replicator).await), None, "{state} {placeholders}");
+    }
+}
+
+#[tokio::test]
+async fn replicas_that_all_went_back_in_time_are_not_healthy() {
+    let mark = Mark { blocks: 5, deleted: 2, is_final: true, ..Mark::default() };
+    let container = Container { mark: Some(mark), ..container(Replication::THREE, 1..=3) };
+    for (blocks, deleted, expected, is_lost) in [
+        (5, 2, None, false),
+        (3, 4, None, false),
+        (7, 0, Some(Health::Unhealthy), false),
+        (4, 2, Some(Health::Unhealthy), true),
+        (0, 0, Some(Health::Missing), true),
+    ] {
+        let replicator = replicator(&container, &[1, 2, 3], &[]);
+        let held =
+            |place| ContainerReplicaReport { place, deleted_blocks: Some(deleted), ..replica(&container, blocks, 9) };
+        (1..=3).for_each(|n| report(&replicator, n, &held(n.into())));
+        let survey = look(&replicator).await;
+        assert_eq!(health(&survey), expected.map(|health| (health, Some(Cause::WentBack))), "{blocks} {deleted}");
+        assert_eq!(survey.marks.iter().any(|(.., mark)| mark.is_lost), is_lost);
+    }
+}
+
+#[tokio::test]
+async fn a_dropped_replica_catches_up_instead_of_being_copied_but_not_for_ever() {
+    let container = container(Replication::THREE, 1..=2);
+    let mut replicator = replicator(&container, &[1, 2, 3, 4], &[1, 2]);
+    let open =
+        ContainerReplicaReport { container: 1, state: ReplicaState::Open as i32, place: 3, ..Default::default() };
+    for (dropped, is_merged) in [(open, false), (replica(&container, 1, 8), true)] {
+        report(&replicator, 3, &dropped);
+        let survey = look(&replicator).await;
+        assert_eq!(survey.behind.iter().any(|behind| behind.node == id(3)), is_merged);
+        assert!(replicator.waits_for_catch_up(&survey.copy[0], Duration::from_secs(1)));
+        assert!(!replicator.waits_for_catch_up(&survey.copy[0], Duration::from_secs(100)));
+    }
+    report(&replicator, 3, &replica(&container, 1, 9));
+    assert_eq!(look(&replicator).await.members[0].2, [1, 2, 3].map(id));
+}
+
+#[tokio::test]
+async fn a_former_member_takes_over_when_all_members_are_lost() {
+    for (mark, is_doubted) in [(None, true), (Some(Mark { blocks: 1, is_final: true, ..Mark::default() }), false)] {
+        let container = Container { mark, ..container(Replication::THREE, 1..=3) };
+        let survey = look(&replicator(&container, &[1, 2, 3, 4], &[4])).await;
+        assert_eq!(survey.members[0].2, [1, 2, 3, 4].map(id));
+        assert_eq!(survey.marks.iter().any(|(.., mark)| mark.is_lost), is_doubted);
+    }
+}
+
+#[tokio::test]
+async fn a_packed_shard_below_its_mark_is_rebuilt_and_never_defines_the_groups() {
+    let mark = Mark { shards: vec![4, 4, 4, 2, 2], is_final: true, ..Mark::default() };
+    let container = Container { mark: Some(mark), ..container("EC-PACKED/rs-3-2-1024k".parse().unwrap(), 1..=5) };
+    let replicator = replicator(&container, &[1, 2, 3, 4, 5, 6], &[]);
+    for (n, blocks) in (1..).zip([4, 4, 4, 1, 1]) {
+        report(&replicator, n, &ContainerReplicaReport { place: n.into(), ..replica(&container, blocks, n) });
+    }
+    let survey = look(&replicator).await;
+    let wanted = &survey.copy[0];
+    assert_eq!(wanted.missing.iter().map(|missing| missing.shard).collect::<Vec<_>>(), [4, 5]);
+    assert_eq!(replicator.sources(wanted, 4, id(6)), [1, 2, 3].map(id));
+    assert!(survey.marks.is_empty() && survey.behind.is_empty());
 }

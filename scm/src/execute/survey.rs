@@ -6,15 +6,20 @@ use std::time::Duration;
 use ozone_common::Result;
 use ozone_common::id::{ContainerId, DatanodeId};
 use ozone_common::replication::Redundancy;
+use ozone_proto::scm::v1::ReplicaState;
 
 use super::agenda::{Basis, Finding, Looks};
+use super::reconcile::{Behind, observe};
 use crate::leading::Leading;
-use crate::observe::replica_map::SeenReplica;
+use crate::plan::availability::{Availability, Cause, availability};
+use crate::plan::compare::{Comparison, Observed};
+use crate::plan::marks;
 use crate::plan::placement::{Candidate, mean_fullness};
 use crate::plan::replication::{Health, Holder, Known, Missing, Plan, plan};
 use crate::plan::spread::{Extent, Place, misplaced};
-use crate::scm::{Scm, Steering, storage};
+use crate::scm::{Scm, Seen, Steering, storage};
 use crate::tables::container::{self, Container, ContainerState};
+use crate::tables::container_mark::Mark;
 use crate::tables::operation::{self, Operation};
 
 /// LIMIT: replicas that had better be elsewhere, of one look.
@@ -25,12 +30,16 @@ pub(super) const DIFFERS_MAX: Duration = Duration::from_secs(60);
 /// How the containers are, as of the last look at each.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Report {
-    /// Closed containers by health.
+    /// Containers by health. OPEN and CLOSING ones count only if they are not HEALTHY.
     pub counts: BTreeMap<Health, u64>,
+    /// OPEN and CLOSING containers among `counts`.
+    pub unclosed: u64,
+    /// Containers that are not HEALTHY, by cause.
+    pub causes: BTreeMap<Cause, u64>,
     /// Containers that changed since they were looked at.
     pub to_look_at: u64,
     /// Those worst off, with the copies that can be read.
-    pub worst: Vec<(ContainerId, Health, usize)>,
+    pub worst: Vec<(ContainerId, Health, usize, Option<Cause>)>,
     /// Copies on their way.
     pub copying: usize,
     /// Containers with too many replicas in one place.
@@ -47,6 +56,32 @@ pub(crate) struct Report {
     pub is_whole: bool,
     /// Replicas that were moved since this member leads because their node was too full, and their bytes.
     pub moved: (u64, u64),
+}
+
+impl Report {
+    /// Returns the number of containers of a health.
+    pub fn count(&self, health: Health) -> u64 {
+        self.counts.get(&health).copied().unwrap_or(0)
+    }
+
+    /// Returns the number of containers that are not HEALTHY for this cause.
+    pub fn caused_by(&self, cause: Cause) -> u64 {
+        self.causes.get(&cause).copied().unwrap_or(0)
+    }
+
+    /// Returns one line for each kind of problem, for the readiness response.
+    pub fn warnings(&self) -> Vec<String> {
+        let kinds = [
+            (Health::Missing, "their data cannot be read"),
+            (Health::Unhealthy, "some of their blocks may be lost"),
+            (Health::UnderReplicated, "they have too few live, complete replicas"),
+        ];
+        let line = |(health, meaning): (Health, &str)| {
+            let (count, name) = (self.count(health), health.name());
+            (count > 0).then(|| format!("{name} containers: {count}; {meaning}; see `ozone admin container report`"))
+        };
+        kinds.into_iter().filter_map(line).collect()
+    }
 }
 
 /// Containers that a node must not leave yet.
@@ -74,6 +109,8 @@ pub(super) struct Survey {
     pub copy: Vec<Wanted>,
     pub close: Vec<ContainerId>,
     pub behind: Vec<Behind>,
+    /// Marks to record, each after the mark that it replaces.
+    pub marks: Vec<(ContainerId, Option<Mark>, Mark)>,
     /// For the closer: those without bytes, whose last block may have been deleted, and those that go or went and have replicas, as of a node that came back.
     pub settle: Vec<ContainerId>,
     /// How many replicas had better be elsewhere,
@@ -84,12 +121,22 @@ pub(super) struct Survey {
     pub moving: Moves,
 }
 
-/// A replica that may lack deletes which others know of. It was made, or its node was away, while they were told: it was no member then.
-pub(super) struct Behind {
-    pub container: ContainerId,
-    pub epoch: u32,
-    pub node: DatanodeId,
-    pub others: Vec<DatanodeId>,
+/// What is known of one container.
+#[derive(Clone, Copy)]
+struct Facts<'a> {
+    comparison: Comparison<'a>,
+    holders: &'a [Holder],
+    /// Bytes of its largest replica.
+    used: u64,
+}
+
+/// The health of a closed container as admins see it.
+#[derive(Clone, Copy)]
+struct Verdict {
+    health: Health,
+    cause: Option<Cause>,
+    /// Replicas that can be read now.
+    live: usize,
 }
 
 /// Why a replica is moved; what matters more comes first.
@@ -120,7 +167,10 @@ pub(super) struct Wanted {
     pub container: Container,
     pub holders: Vec<Holder>,
     pub missing: Vec<Missing>,
+    /// A datanode whose replica is catching up, which is cheaper than a copy.
     pub update: Option<DatanodeId>,
+    /// Datanodes whose replica may hold unique data and must not make way for a copy.
+    pub kept: Vec<DatanodeId>,
     pub sound: usize,
     pub spare: usize,
     pub used: u64,
@@ -141,6 +191,10 @@ pub(super) struct Surroundings {
     pub moving: Moves,
     /// and removed: these count for nothing any more.
     pub removing: BTreeSet<(ContainerId, DatanodeId)>,
+    /// Containers whose replicas needed a merge at the previous look.
+    pub differed: BTreeSet<ContainerId>,
+    /// Whether delete transactions are in flight.
+    is_deleting: bool,
 }
 
 impl Surroundings {
@@ -160,13 +214,15 @@ impl Surroundings {
         let operations = operation::all(&*scm.log.store()).map_err(storage)?.into_iter().collect();
         Ok(Self {
             now,
-            basis: Basis { answered, operations },
+            basis: Basis { answered, operations, stale: scm.stale(now)? },
             places: usable().map(|candidate| (candidate.id, candidate.place)).collect(),
             extent: Extent::of(&usable().map(|candidate| candidate.place).collect::<Vec<_>>()),
             full: full.map(|candidate| candidate.id).collect(),
             silent,
             moving: Moves::new(),
             removing: BTreeSet::new(),
+            differed: BTreeSet::new(),
+            is_deleting: scm.deletes.lock().in_flight() > 0,
         })
     }
 
@@ -212,11 +268,11 @@ pub(super) fn survey(scm: &Scm, around: &Surroundings, looks: &Looks) -> Result<
 fn go_on(
     found: &mut Survey,
     moved: Move,
-    container: &Container,
-    holders: &[Holder],
+    Facts { comparison, holders, .. }: Facts<'_>,
     planned: &mut Plan,
     now: Duration,
 ) {
+    let container = comparison.container;
     let Move { from, to, .. } = moved;
     if !container.has(from) || container.has(to) {
         return;
@@ -236,8 +292,7 @@ fn go_on(
         return;
     }
     if copy.is_some() {
-        let (container, epoch) = (container.id, container.epoch);
-        found.behind.push(Behind { container, epoch, node: to, others: vec![from] });
+        found.behind.extend(Behind::of(comparison, to));
     }
     // Not one too many.
     planned.remove.retain(|node| *node != to);
@@ -247,41 +302,37 @@ fn go_on(
 impl Survey {
     /// Plans a container. True where too many of its replicas are in one place.
     fn look_at(&mut self, scm: &Scm, around: &Surroundings, container: Container) -> bool {
-        match container.state {
-            ContainerState::Open | ContainerState::Closing => {
-                self.leave(scm, around, &container);
-                return false;
+        if container.state >= ContainerState::Deleting {
+            if scm.seen.lock().replicas.get(container.id).next().is_some() {
+                self.settle.push(container.id);
             }
-            ContainerState::Closed => {}
-            ContainerState::Deleting | ContainerState::Deleted => {
-                if scm.seen.lock().replicas.get(container.id).next().is_some() {
-                    self.settle.push(container.id);
-                }
-                return false;
-            }
-        }
-        if is_void(scm, &container) {
-            self.settle.push(container.id);
-            self.note_void(scm, around, &container);
             return false;
         }
-        let (holders, used) = holders(scm, &container, around);
-        if used == 0 {
+        // ORDER: one hold for both, or the plan could remove a replica that the comparison has not seen.
+        let seen = scm.seen.lock();
+        let (holders, used) = holders_in(&seen, &container, around);
+        let replicas = observe(&seen, container.id, &around.basis.stale);
+        drop(seen);
+        let comparison = Comparison { container: &container, replicas: &replicas };
+        let facts = Facts { comparison, holders: &holders, used };
+        if container.state < ContainerState::Closed {
+            self.note_unclosed(around, facts);
+            return false;
+        }
+        if used == 0 || replicas.iter().all(Observed::is_hollow) && !replicas.is_empty() {
             self.settle.push(container.id);
         }
-        let mut planned = plan(&container, &holders);
-        // Copies of damaged replicas lack other blocks, and stay as they are.
-        let can_match = planned.health != Health::Unhealthy || holders.iter().any(|holder| holder.sound().is_some());
-        let lacks_copies =
-            planned.health <= Health::UnderReplicated && container.replication.scheme().is_none() && can_match;
-        if planned.health == Health::Healthy || lacks_copies {
-            self.compare(scm, &container, lacks_copies);
+        if !replicas.is_empty() && replicas.iter().all(Observed::is_hollow) {
+            self.note_void(around, facts);
+            return false;
         }
+        let mut planned = plan(&container, &holders);
+        let verdict = self.compare(around, facts, &mut planned);
         let mut is_misplaced = false;
         if planned.health > Health::UnderReplicated && planned.members.is_none() {
             match around.moving.get(&container.id) {
-                Some(moved) => go_on(self, *moved, &container, &holders, &mut planned, around.now),
-                None if planned.remove.is_empty() => {
+                Some(moved) => go_on(self, *moved, facts, &mut planned, around.now),
+                None if planned.health == Health::Healthy => {
                     if let Some(unwanted) = around.unwanted(&container) {
                         is_misplaced = unwanted.0 == Reason::Crowded;
                         self.wish(unwanted, &container, &holders, used, |n| scm.env.rng.below(n));
@@ -290,66 +341,124 @@ impl Survey {
                 None => {}
             }
         }
-        self.note(container, holders, used, planned);
+        self.note(around, facts, planned, verdict);
         is_misplaced
     }
 
-    /// Finds members that differ, or where copies are missing all copies that do: what any of them was told to delete is deleted for good, and must not be copied from one that was away
-    /// meanwhile. Copies have one digest, shards as many blocks.
-    ///
-    /// LIMIT: packed containers, of which each member has other blocks, are not compared. What one of them missed goes when they are packed anew.
-    fn compare(&mut self, scm: &Scm, container: &Container, all: bool) {
-        let seen = scm.seen.lock();
-        let counts = |node: DatanodeId, replica: &SeenReplica| match all {
-            true => replica.digest().is_some(),
-            false => container.has(node),
-        };
-        let replicas = || seen.replicas.get(container.id).filter(|(node, replica)| counts(*node, replica));
-        let may_tell = |one: &SeenReplica, other: &SeenReplica| match container.replication.redundancy {
-            Redundancy::Ec(_) => other.blocks() < one.blocks(),
-            Redundancy::EcPacked(_) => false,
-            _ => other.digest() != one.digest(),
-        };
-        for (node, replica) in replicas() {
-            let others: Vec<_> =
-                replicas().filter(|(_, other)| may_tell(replica, other)).map(|(node, _)| node).collect();
-            if !others.is_empty() {
-                self.behind.push(Behind { container: container.id, epoch: container.epoch, node, others });
+    /// Compares the replicas with each other and with the mark, adjusts the plan, and requests merges.
+    fn compare(&mut self, around: &Surroundings, facts: Facts<'_>, planned: &mut Plan) -> Verdict {
+        let Facts { comparison, holders, .. } = facts;
+        let container = comparison.container;
+        comparison.restrain(planned);
+        let is_awaited = |holder: &Holder| container.has(holder.node) && holder.replica == Known::Awaited;
+        let awaits_member = holders.iter().any(is_awaited);
+        let mut review = marks::review(comparison, awaits_member);
+        let is_usable = |replica: &&Observed| !around.removing.contains(&(container.id, replica.node));
+        if planned.health <= Health::Unhealthy
+            && planned.members.is_none()
+            && let Some(survivor) = comparison.survivor().filter(is_usable)
+        {
+            planned.members = Some(container.members.iter().copied().chain([survivor.node]).collect());
+            if planned.health == Health::Missing {
+                review.update = marks::for_survivor(comparison, survivor).or(review.update);
             }
         }
+        self.marks.extend(review.update.take().map(|mark| (container.id, container.mark.clone(), mark)));
+
+        let mut targets = comparison.merge_targets();
+        // A replica that was dropped from a write, or rolled back to when it was open, only has to catch up.
+        let may_return = |replica: &&Observed| {
+            let is_open = matches!(replica.state, ReplicaState::Open | ReplicaState::Closing);
+            let is_former = !container.has(replica.node) && container.replication.scheme().is_none();
+            (is_open && (is_former || container.has(replica.node)) || is_former && replica.is_sound())
+                && !replica.is_hollow()
+                && !around.basis.stale.contains(&replica.node)
+                && around.operation(&replica.node) == Operation::InService
+        };
+        let returning = || {
+            let is_wanted = !planned.missing.is_empty() && comparison.sound_members().next().is_some();
+            comparison.replicas.iter().filter(move |_| is_wanted).filter(may_return).filter(is_usable)
+        };
+        let closed = returning().filter(|replica| replica.is_sound() && replica.is_current);
+        targets.extend(closed.take(planned.missing.len()).map(|replica| replica.node));
+        planned.update = returning().next().map(|replica| replica.node);
+        self.behind.extend(targets.into_iter().filter_map(|node| Behind::of(comparison, node)));
+
+        let fewest = comparison.sound_members().map(|member| member.blocks).min();
+        let holds_more = |replica: &Observed| {
+            container.has(replica.node) && replica.digest.is_some() || Some(replica.blocks) > fewest
+        };
+        let differ = comparison.members_differ() || fewest.is_some() && comparison.uncovered().any(holds_more);
+        // Deletes reach the members one after another, so the first difference seen during deletes is not reported.
+        let differ = differ && (!around.is_deleting || around.differed.contains(&container.id));
+        let available = availability(container, holders, &around.basis.stale);
+        let is_empty = !container.may_have_blocks() && comparison.replicas.iter().all(|replica| replica.blocks == 0);
+        let (health, cause) = match () {
+            () if review.went_back && awaits_member => (Health::UnderReplicated, Some(Cause::WentBack)),
+            () if review.went_back && fewest.unwrap_or(0) == 0 && container.may_have_blocks() => {
+                (Health::Missing, Some(Cause::WentBack))
+            }
+            () if review.went_back => (Health::Unhealthy, Some(Cause::WentBack)),
+            () if differ => (Health::UnderReplicated, Some(Cause::ReplicasDiffer)),
+            () if available.has_stale_member && !is_empty => (Health::Healthy, Some(Cause::DatanodeDown)),
+            () => (Health::Healthy, None),
+        };
+        let health = match health.min(planned.health) {
+            Health::Missing if is_empty && !review.went_back => Health::Healthy,
+            health if available.has_stale_member && !is_empty => health.min(available.health),
+            health => health,
+        };
+        Verdict { health, cause, live: available.live.min(planned.sound) }
     }
 
-    /// One that is not CLOSED has to be before its members can go.
-    fn leave(&mut self, scm: &Scm, around: &Surroundings, container: &Container) {
+    /// Notes the health of an OPEN or CLOSING container. It has to close before a member can leave.
+    fn note_unclosed(&mut self, around: &Surroundings, facts: Facts<'_>) {
+        let container = facts.comparison.container;
         let leaving = container.members.iter().filter(|node| around.operation(node) != Operation::InService);
         let needs: Vec<DatanodeId> = leaving.copied().collect();
         if !needs.is_empty() && container.state == ContainerState::Open {
             self.close.push(container.id);
         }
-        self.hold(scm, container, None, needs);
+        let update = marks::review(facts.comparison, true).update;
+        self.marks.extend(update.map(|mark| (container.id, container.mark.clone(), mark)));
+        let available = availability(container, facts.holders, &around.basis.stale);
+        // Nobody reads a packed container before it is closed: its source still has the blocks.
+        let is_read =
+            container.may_have_blocks() && !matches!(container.replication.redundancy, Redundancy::EcPacked(_));
+        let health = Some(available.health).filter(|health| is_read && *health != Health::Healthy);
+        self.hold(facts, health, available, needs);
     }
 
-    /// A container of which nobody here has anything. Members that were not heard of may, and those that are to leave stay until then; where there are none, its blocks are lost.
-    fn note_void(&mut self, scm: &Scm, around: &Surroundings, container: &Container) {
-        let here: Vec<DatanodeId> = scm.seen.lock().replicas.get(container.id).map(|(node, _)| node).collect();
+    /// Notes a container that has only empty placeholders. A member that has not reported may still have its blocks.
+    fn note_void(&mut self, around: &Surroundings, facts: Facts<'_>) {
+        let container = facts.comparison.container;
         let is_awaited = |node: &&DatanodeId| {
             let is_away = matches!(around.operation(node), Operation::InMaintenance(_));
-            !here.contains(node) && (is_away || !around.basis.answered.contains(*node))
+            facts.comparison.of(**node).is_none() && (is_away || !around.basis.answered.contains(*node))
         };
         let awaited: Vec<DatanodeId> = container.members.iter().filter(is_awaited).copied().collect();
-        let health = awaited.is_empty().then_some(Health::Missing);
+        let is_unreadable = awaited.iter().all(|node| around.basis.stale.contains(node));
+        let health = (is_unreadable && container.may_have_blocks()).then_some(Health::Missing);
+        let available = Availability { health: Health::Missing, live: 0, has_stale_member: !awaited.is_empty() };
         let leaves =
             |node: &DatanodeId| around.operation(node) != Operation::InService && !around.basis.answered.contains(node);
-        let needs: Vec<DatanodeId> = awaited.into_iter().filter(leaves).collect();
-        self.hold(scm, container, health, needs);
+        self.hold(facts, health, available, awaited.into_iter().filter(leaves).collect());
     }
 
-    /// Nothing can be done for it now; `needs` cannot go before that changes.
-    fn hold(&mut self, scm: &Scm, container: &Container, health: Option<Health>, needs: Vec<DatanodeId>) {
+    /// Notes a container for which no repair is possible now. `needs` cannot leave before that changes.
+    fn hold(&mut self, facts: Facts<'_>, health: Option<Health>, available: Availability, needs: Vec<DatanodeId>) {
+        let container = facts.comparison.container;
         if health.is_some() || !needs.is_empty() {
-            let (sound, spare) = (0, container.replication.replicas());
-            let bytes = scm.seen.lock().replicas.get(container.id).map(|(_, replica)| replica.used).max().unwrap_or(0);
-            self.findings.push((container.id, Finding { health, sound, spare, needs, bytes }));
+            let finding = Finding {
+                health,
+                cause: available.has_stale_member.then_some(Cause::DatanodeDown),
+                is_closed: container.state == ContainerState::Closed,
+                sound: available.live,
+                spare: container.replication.replicas(),
+                needs,
+                bytes: facts.used,
+            };
+            self.findings.push((container.id, finding));
         }
     }
 
@@ -372,34 +481,48 @@ impl Survey {
         }
         let (container, holders) = (container.clone(), holders.to_vec());
         let (missing, update, sound, spare) = (Vec::new(), None, 0, 0);
-        let wish = (reason, from, Wanted { container, holders, missing, update, sound, spare, used });
+        let wish = (reason, from, Wanted { container, holders, missing, update, kept: Vec::new(), sound, spare, used });
         match self.moves.get_mut(at) {
             Some(other) => *other = wish,
             None => self.moves.push(wish),
         }
     }
 
-    fn note(&mut self, container: Container, holders: Vec<Holder>, used: u64, planned: Plan) {
-        let Plan { health, sound, missing, update, members, remove } = planned;
+    fn note(&mut self, around: &Surroundings, facts: Facts<'_>, planned: Plan, verdict: Verdict) {
+        let Facts { comparison, holders, used } = facts;
+        let container = comparison.container;
+        let Plan { sound, missing, update, members, remove, .. } = planned;
+        let is_empty = planned.health == Health::Missing && verdict.health == Health::Healthy;
         let waits = |holder: &&Holder| match holder.operation {
-            _ if !container.has(holder.node) => false,
-            Operation::Decommissioning => true,
-            Operation::EnteringMaintenance(_) => !missing.is_empty() || members.is_some(),
+            Operation::Decommissioning if container.has(holder.node) => !is_empty,
+            // A former member may hold the only copy of some blocks.
+            Operation::Decommissioning => !comparison.is_covered(holder.node),
+            Operation::EnteringMaintenance(_) if container.has(holder.node) => {
+                !missing.is_empty() || members.is_some() || verdict.cause == Some(Cause::ReplicasDiffer)
+            }
             _ => false,
         };
         let needs: Vec<DatanodeId> = holders.iter().filter(waits).map(|holder| holder.node).collect();
-        let spare = match health {
+        let spare = match planned.health {
             Health::Missing => container.replication.replicas(),
             _ => sound.saturating_sub(container.replication.readable_from()),
         };
+        let Verdict { health, cause, live } = verdict;
         if health != Health::Healthy || !needs.is_empty() {
-            self.findings.push((container.id, Finding { health: Some(health), sound, spare, needs, bytes: used }));
+            let (health, is_closed) = (Some(health), true);
+            self.findings
+                .push((container.id, Finding { health, cause, is_closed, sound: live, spare, needs, bytes: used }));
         }
         self.remove.extend(remove.into_iter().map(|node| (node, container.id)));
         if let Some(members) = members {
             self.members.push((container.id, container.epoch, members));
         } else if !missing.is_empty() {
-            self.copy.push(Wanted { container, holders, missing, update, sound, spare, used });
+            let is_kept = |replica: &&Observed| {
+                !around.removing.contains(&(container.id, replica.node)) && !comparison.is_covered(replica.node)
+            };
+            let kept = comparison.replicas.iter().filter(is_kept).map(|replica| replica.node).collect();
+            let (container, holders) = (container.clone(), holders.to_vec());
+            self.copy.push(Wanted { container, holders, missing, update, kept, sound, spare, used });
         }
     }
 }
@@ -413,7 +536,10 @@ pub(super) fn is_void(scm: &Scm, container: &Container) -> bool {
 
 /// Who has a container or should, and its bytes.
 pub(super) fn holders(scm: &Scm, container: &Container, around: &Surroundings) -> (Vec<Holder>, u64) {
-    let seen = scm.seen.lock();
+    holders_in(&scm.seen.lock(), container, around)
+}
+
+fn holders_in(seen: &Seen, container: &Container, around: &Surroundings) -> (Vec<Holder>, u64) {
     let mut used = 0;
     let mut holders: Vec<Holder> = Vec::with_capacity(4);
     let was_written = seen.replicas.get(container.id).any(|(_, replica)| replica.blocks() > 0);
@@ -424,6 +550,8 @@ pub(super) fn holders(scm: &Scm, container: &Container, around: &Surroundings) -
             _ if around.silent.contains(&node) => Known::Awaited,
             true if was_written => Known::Lost,
             _ if around.removing.contains(&(container.id, node)) => Known::Lost,
+            // A packed shard that went back in time is rebuilt like a damaged one.
+            _ if marks::is_short(container, place, replica.blocks()) => Known::Reported(ReplicaState::Unhealthy, None),
             _ => Known::Reported(replica.state(), replica.digest().copied()),
         };
         holders.push(Holder { node, operation: around.operation(&node), replica: known, place });

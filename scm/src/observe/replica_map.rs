@@ -1,7 +1,7 @@
 //! Who holds which replica, as reported.
 //!
-//! Compact: a node is a number, and a container's few replicas lie in one allocation, 56 bytes each. Which containers each node holds is kept besides in some 3 bytes each, so that neither
-//! a full report nor the loss of a node costs a look at what others have. All in all some 80 bytes a replica.
+//! Compact: a node is a number, and a container's few replicas lie in one allocation, 64 bytes each. Which containers each node holds is kept besides in some 3 bytes each, so that neither
+//! a full report nor the loss of a node costs a look at what others have. All in all some 85 bytes a replica.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -19,13 +19,27 @@ pub struct SeenReplica {
     node: u32,
     epoch: u32,
     blocks: u32,
+    deleted: u32,
+    block_ids: u32,
     digest: Option<[u8; 32]>,
     state: u8,
     place: u8,
 }
 
-// Twenty million of them are a gigabyte.
-const _: () = assert!(size_of::<SeenReplica>() == 56);
+// Sixteen million of them are a gigabyte.
+const _: () = assert!(size_of::<SeenReplica>() == 64);
+
+/// Stands for the tombstone count of a datanode that does not report one. A container has fewer ids.
+const NOT_COUNTED: u32 = u32::MAX;
+
+/// What a datanode reported about the merges into a replica since it started.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Merged {
+    /// The token of the last merge that left nothing to fetch; 0 if there was none.
+    pub token: u32,
+    /// The number of merges that added blocks.
+    pub revision: u32,
+}
 
 impl SeenReplica {
     fn new(node: u32, report: &ContainerReplicaReport) -> Self {
@@ -34,6 +48,8 @@ impl SeenReplica {
             node,
             epoch: report.epoch,
             blocks: u32::try_from(report.blocks).unwrap_or(u32::MAX),
+            deleted: report.deleted_blocks.and_then(|count| count.try_into().ok()).unwrap_or(NOT_COUNTED),
+            block_ids: report.block_ids,
             digest: report.digest[..].try_into().ok(),
             state: report.state as u8,
             place: u8::try_from(report.place).unwrap_or_default(),
@@ -50,6 +66,14 @@ impl SeenReplica {
     /// Live blocks.
     pub fn blocks(&self) -> u64 {
         self.blocks.into()
+    }
+    /// Returns the number of block ids with a tombstone, if its datanode counts them.
+    pub fn deleted(&self) -> Option<u32> {
+        (self.deleted != NOT_COUNTED).then_some(self.deleted)
+    }
+    /// Returns the sum of hashes of its live blocks' ids.
+    pub fn block_ids(&self) -> u32 {
+        self.block_ids
     }
     /// Its node's place among the members that it was made with, from 1; 0 = not known.
     pub fn place(&self) -> u32 {
@@ -85,7 +109,9 @@ pub struct ReplicaMap {
     /// By the node's number.
     nodes: Vec<Holdings>,
     /// Never iterated: its order must not reach a reply or a command.
-    containers: HashMap<ContainerId, Vec<SeenReplica>>,
+    containers: HashMap<ContainerId, Box<[SeenReplica]>>,
+    /// By container and node number. Few replicas have an entry, so it is not part of [`SeenReplica`].
+    merged: HashMap<(ContainerId, u32), Merged>,
     /// Replicas that took writes and went, as with a disk of their node, while their containers take more.
     cut_off: BTreeSet<(ContainerId, DatanodeId)>,
 }
@@ -118,7 +144,14 @@ impl ReplicaMap {
         for (id, report) in replicas {
             let is_changed = match report.state() {
                 ReplicaState::Deleted => self.remove(*id, number),
-                _ => self.put(*id, SeenReplica::new(number, report)),
+                _ => {
+                    let merged = Merged { token: report.merged, revision: report.revision };
+                    let before = match merged == Merged::default() {
+                        true => self.merged.remove(&(*id, number)),
+                        false => self.merged.insert((*id, number), merged),
+                    };
+                    self.put(*id, SeenReplica::new(number, report)) || before.unwrap_or_default() != merged
+                }
             };
             if is_changed {
                 changed.push(*id);
@@ -140,14 +173,11 @@ impl ReplicaMap {
             true => holdings.writable.insert(id),
             false => holdings.writable.remove(&id),
         };
-        let known = self.containers.entry(id).or_insert_with(|| Vec::with_capacity(3));
+        let known = self.containers.entry(id).or_default();
         match known.iter_mut().find(|replica| replica.node == seen.node) {
             Some(replica) if *replica == seen => return false,
             Some(replica) => *replica = seen,
-            None => {
-                known.reserve_exact(1);
-                known.push(seen);
-            }
+            None => *known = known.iter().cloned().chain([seen]).collect(),
         }
         true
     }
@@ -161,7 +191,8 @@ impl ReplicaMap {
         }
         let Some(replicas) = self.containers.get_mut(&id) else { return false };
         let before = replicas.len();
-        replicas.retain(|replica| replica.node != number);
+        *replicas = replicas.iter().filter(|replica| replica.node != number).cloned().collect();
+        self.merged.remove(&(id, number));
         let is_changed = replicas.len() != before;
         if replicas.is_empty() {
             self.containers.remove(&id);
@@ -191,6 +222,11 @@ impl ReplicaMap {
     pub fn get(&self, id: ContainerId) -> impl Iterator<Item = (DatanodeId, &SeenReplica)> {
         let replicas = self.containers.get(&id).map_or(&[][..], |replicas| &replicas[..]);
         replicas.iter().map(|replica| (self.nodes[replica.node as usize].node, replica))
+    }
+
+    /// Returns what was reported about merges into one of the container's replicas.
+    pub fn merged(&self, id: ContainerId, replica: &SeenReplica) -> Merged {
+        self.merged.get(&(id, replica.node)).copied().unwrap_or_default()
     }
 
     fn of(&self, node: DatanodeId) -> Option<&Holdings> {

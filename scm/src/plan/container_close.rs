@@ -217,6 +217,7 @@ mod tests {
             spent_ms,
             reported: true,
             large_blocks: false,
+            mark: None,
         }
     }
 

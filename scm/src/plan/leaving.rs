@@ -188,6 +188,7 @@ mod tests {
             spent_ms: 1,
             reported: true,
             large_blocks: false,
+            mark: None,
         };
         let holder = |(n, replica): (u8, &Known)| Holder {
             node: node(n),
@@ -261,6 +262,7 @@ mod tests {
             spent_ms: 1,
             reported: true,
             large_blocks: false,
+            mark: None,
         };
         let dead = BTreeSet::new();
         let others = [(node(2), true), (node(3), true)];

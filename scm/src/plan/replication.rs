@@ -3,6 +3,7 @@
 //! ```text
 //!  too few copies ─▶ copy to another node ─▶ its replica has a member's digest: it becomes a member ─▶ members that are lost or leave go ─▶ what is no member's is removed
 //! ```
+//! [`super::compare`] then takes out every step that would give up a replica with unique data.
 //! Each step is decided anew from the record and from what is reported, so nothing has to be remembered.
 //!
 //! Once no copy is whole, what is left is kept on one node more than copies there should be: what is made of all the others may be whole again.
@@ -285,6 +286,7 @@ mod tests {
             spent_ms: 1,
             reported: true,
             large_blocks: false,
+            mark: None,
         }
     }
 

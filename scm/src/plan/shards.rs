@@ -104,6 +104,7 @@ mod tests {
             spent_ms: 1,
             reported: true,
             large_blocks: false,
+            mark: None,
         }
     }
 

@@ -10,10 +10,11 @@ use ozone_proto::convert::container_id;
 use ozone_proto::scm::v1 as wire;
 
 use crate::core::Command;
-use crate::execute::reconcile::reconcile;
+use crate::execute::reconcile::{accept_loss, reconcile};
 use crate::executor::{address, container_info};
 use crate::observe::node_health;
 use crate::observe::replica_map::SeenReplica;
+use crate::plan::availability::Cause;
 use crate::plan::replication::Health;
 use crate::scm::{Scm, storage};
 use crate::tables::container::{self, Container, ContainerState, Phase};
@@ -115,7 +116,19 @@ pub(super) async fn close_containers(scm: &Scm, request: &wire::CloseContainers)
     get_containers(scm, &get).await
 }
 
-/// Has members take the deletes that others know of, as the replicator does where they differ for a while.
+/// Declares the remaining blocks of containers complete.
+pub(super) async fn accept_container_loss(
+    scm: &Scm,
+    request: &wire::AcceptContainerLoss,
+) -> Result<wire::ContainerList> {
+    let list = get_containers(scm, &wire::GetContainers { containers: request.containers.clone() }).await?;
+    for id in &request.containers {
+        accept_loss(scm, container_id(*id)?).await?;
+    }
+    Ok(list)
+}
+
+/// Merges the replicas of containers, as the replicator does when they differ.
 pub(super) async fn reconcile_containers(
     scm: &Scm,
     request: &wire::ReconcileContainers,
@@ -230,11 +243,12 @@ pub(super) async fn replication(scm: &Scm) -> Result<wire::ReplicationReport> {
     let of_state = |state| phases(state).iter().filter_map(|phase| in_phase.get(phase)).sum();
     let rolled_back = scm.witnesses.affected_containers();
     let report = scm.replication.lock();
-    let count = |health| report.counts.get(&health).copied().unwrap_or(0);
-    let worst = report.worst.iter().map(|(id, health, copies)| wire::ContainerHealth {
+    let count = |health| report.count(health);
+    let worst = report.worst.iter().map(|(id, health, copies, cause)| wire::ContainerHealth {
         container: id.get(),
         health: health.name().to_owned(),
         copies: *copies as u32,
+        cause: cause.map(|cause| cause.name().to_owned()).unwrap_or_default(),
     });
     Ok(wire::ReplicationReport {
         rolled_back,
@@ -248,6 +262,8 @@ pub(super) async fn replication(scm: &Scm) -> Result<wire::ReplicationReport> {
         misplaced: report.misplaced,
         moving: report.moving.len() as u32,
         stopped,
+        unclosed: report.unclosed,
+        divergent: report.caused_by(Cause::ReplicasDiffer),
         to_look_at: report.to_look_at,
         open: of_state(ContainerState::Open),
         closing: of_state(ContainerState::Closing),

@@ -57,6 +57,7 @@ fn describe(op: &Op) -> (&'static str, Needs) {
         Op::ListContainers(_) => ("LIST_CONTAINER", Needs::Anyone),
         Op::Status(_) => ("GET_SCM_INFO", Needs::Anyone),
         Op::CloseContainers(_) => ("CLOSE_CONTAINER", Needs::Admin),
+        Op::AcceptContainerLoss(_) => ("ACCEPT_CONTAINER_LOSS", Needs::Admin),
         Op::ReconcileContainers(_) => ("RECONCILE_CONTAINER", Needs::Admin),
         Op::ExitSafeMode(_) => ("FORCE_EXIT_SAFE_MODE", Needs::Admin),
         Op::SetNodeOperation(_) => ("SET_NODE_OPERATION", Needs::Admin),
@@ -169,6 +170,9 @@ impl Calls {
             Op::Status(_) => Ok(encode(scm_response::Op::Status(admin::status(scm)))),
             Op::CloseContainers(request) => {
                 Ok(encode(scm_response::Op::Containers(admin::close_containers(scm, &request).await?)))
+            }
+            Op::AcceptContainerLoss(request) => {
+                Ok(encode(scm_response::Op::Containers(admin::accept_container_loss(scm, &request).await?)))
             }
             Op::ReconcileContainers(request) => {
                 Ok(encode(scm_response::Op::Containers(admin::reconcile_containers(scm, &request).await?)))

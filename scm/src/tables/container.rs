@@ -17,6 +17,7 @@ use ozone_common::replication::{Redundancy, Replication};
 use ozone_kvstore::{Batch, Read, Result, Table};
 use prost::Message;
 
+use super::container_mark::Mark;
 use super::{corrupt, number};
 
 /// Container id (8 bytes) → [`Container`].
@@ -97,11 +98,13 @@ pub struct Container {
     pub opened_ms: u64,
     /// When it handed out its last block; 0 = it has room. Once it is DELETING, when that began.
     pub spent_ms: u64,
-    /// Whether a replica of it was ever reported: one that never was may not exist anywhere, and nobody waits for it.
+    /// Whether a member reported a block, or the container is closed. Otherwise it may not exist on any datanode.
     pub reported: bool,
     /// Whether this `EC-SMALL` container holds large blocks, written while too few datanodes were available for
     /// shards. Such blocks do not fit a packing group, so the container keeps its full copies.
     pub large_blocks: bool,
+    /// What its members are known to have held; `None` if that is not known.
+    pub mark: Option<Mark>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -126,9 +129,17 @@ struct Stored {
     reported: bool,
     #[prost(bool, tag = "80")]
     large_blocks: bool,
+    #[prost(message, optional, tag = "50")]
+    mark: Option<Mark>,
 }
 
 impl Container {
+    /// Whether the container may have live blocks, judged by its record alone.
+    pub fn may_have_blocks(&self) -> bool {
+        let is_packed = matches!(self.replication.redundancy, Redundancy::EcPacked(_));
+        self.mark.as_ref().map_or(self.reported, |mark| mark.blocks > 0 || is_packed)
+    }
+
     /// Whether `node` is a member.
     pub fn has(&self, node: DatanodeId) -> bool {
         self.members.contains(&node)
@@ -188,6 +199,7 @@ impl Container {
             spent_ms: self.spent_ms,
             reported: self.reported,
             large_blocks: self.large_blocks,
+            mark: self.mark.clone(),
         }
         .encode_to_vec()
     }
@@ -210,6 +222,7 @@ impl Container {
             spent_ms: stored.spent_ms,
             reported: stored.reported,
             large_blocks: stored.large_blocks,
+            mark: stored.mark,
         })
     }
 

@@ -4,6 +4,7 @@
 //! the order of bytes is the order of numbers.
 
 pub mod container;
+pub mod container_mark;
 pub mod deleted_block;
 pub mod marks;
 pub mod node;
@@ -77,6 +78,7 @@ mod tests {
             spent_ms: 0,
             reported: true,
             large_blocks: false,
+            mark: None,
         }
     }
 

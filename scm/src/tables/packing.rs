@@ -85,6 +85,13 @@ pub fn all(view: &dyn Read) -> Result<Vec<Packing>> {
     rows.map(|row| row.and_then(|(key, value)| Packing::decode(&key, &value))).collect()
 }
 
+/// Returns at most `limit` packings after a container, in order.
+pub fn page(view: &dyn Read, after: Option<ContainerId>, limit: usize) -> Result<Vec<Packing>> {
+    let key = after.map_or(0, ContainerId::get).to_be_bytes();
+    let rows = view.scan(PACKINGS, Bound::Excluded(&key), Bound::Unbounded, Direction::Forward)?;
+    rows.take(limit).map(|row| row.and_then(|(key, value)| Packing::decode(&key, &value))).collect()
+}
+
 /// Blocks in ranges that do not overlap.
 pub(crate) fn count(ranges: &[Range]) -> u32 {
     ranges.iter().fold(0, |sum, range| sum.saturating_add(range.count))

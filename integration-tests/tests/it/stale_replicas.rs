@@ -1,0 +1,128 @@
+//! Datanodes come back with older replicas. The cluster merges them, or reports that it cannot.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use ozone_integration_tests::{Cluster, eventually, run};
+use serde_json::Value;
+
+use crate::heal::{json, ok, start_with};
+
+/// A cluster without spare datanodes in which none is given up, so that only merges can repair it.
+fn start(datanodes: u32, replication: &str) -> Cluster {
+    let cluster = start_with(datanodes, &["scm.dead_after=10m", "scm.open_containers=1"]);
+    ok(&cluster, &format!("sh bucket create /s3v/data --inline never --replication {replication}"));
+    cluster
+}
+
+fn file(cluster: &Cluster, key: u8) -> PathBuf {
+    let path = cluster.scratch().join(format!("key{key}"));
+    let bytes: Vec<u8> = (0..3_200_000_u32).map(|at| (at % 251) as u8 ^ key).collect();
+    #[expect(clippy::disallowed_methods, reason = "it is the input of another program")]
+    std::fs::write(&path, bytes).expect("it is written");
+    path
+}
+
+fn put(cluster: &Cluster, key: u8) {
+    ok(cluster, &format!("sh key put /s3v/data/key{key} {}", file(cluster, key).display()));
+}
+
+fn verify(cluster: &Cluster, key: u8) {
+    let read = cluster.scratch().join("read");
+    ok(cluster, &format!("sh key get --force /s3v/data/key{key} {}", read.display()));
+    run(Command::new("cmp").arg(read).arg(file(cluster, key)));
+}
+
+fn copy(from: &Path, to: &Path) {
+    run(Command::new("rm").arg("-rf").arg(to));
+    run(Command::new("cp").arg("-a").arg(from).arg(to));
+}
+
+/// Copies the folder of a running datanode, like a snapshot of its virtual machine.
+fn snapshot(cluster: &mut Cluster, role: &str, name: &str) {
+    cluster.pause_role(role);
+    copy(&cluster.data().join(role), &cluster.scratch().join(format!("{role}-{name}")));
+    cluster.resume_role(role);
+}
+
+fn roll_back(cluster: &mut Cluster, roles: &[&str], name: &str) {
+    let commands: Vec<_> = roles.iter().map(|role| cluster.kill_role(role)).collect();
+    for (role, command) in roles.iter().zip(commands) {
+        copy(&cluster.scratch().join(format!("{role}-{name}")), &cluster.data().join(role));
+        cluster.revive(role, command);
+    }
+}
+
+fn written_containers(cluster: &Cluster) -> Vec<Value> {
+    let all = json(cluster, "admin container list -a");
+    all.as_array().expect("a list").iter().filter(|container| container["numberOfBlocks"] != 0).cloned().collect()
+}
+
+/// Waits until all containers with blocks are closed and HEALTHY, and each member holds `blocks` blocks in all.
+fn wait_until_merged(cluster: &Cluster, members: usize, blocks: u64) {
+    eventually("every member has every block", || {
+        let (containers, stats) =
+            (written_containers(cluster), json(cluster, "admin container report")["stats"].take());
+        let replicas = containers.iter().flat_map(|container| container["replicas"].as_array().into_iter().flatten());
+        let closed = replicas.filter(|replica| replica["state"] == "CLOSED" && replica["member"] == true);
+        let held: u64 = closed.filter_map(|replica| replica["numberOfBlocks"].as_u64()).sum();
+        let is_healthy = ["MISSING", "UNHEALTHY", "UNDER_REPLICATED"].iter().all(|health| stats[health] == 0);
+        (held == members as u64 * blocks && is_healthy && stats["CLOSING"] == 0).then_some(())
+    });
+}
+
+fn wait_for_report(cluster: &Cluster, health: &str, cause: &str) -> Value {
+    eventually(&format!("the report says {health} because of {cause}"), || {
+        let worst = json(cluster, "admin container report")["worst"][0].take();
+        (worst["health"] == health && worst["cause"] == cause).then_some(worst)
+    })
+}
+
+#[test]
+fn rolled_back_copies_are_merged_and_a_rollback_of_all_is_reported() {
+    let (mut cluster, roles) = (start(3, "THREE"), ["dn1", "dn2", "dn3"]);
+    // One writer uses one grant, and so one container.
+    let load = "-b data -s 20KiB -n 40";
+    put(&cluster, 1);
+    roles.iter().for_each(|role| snapshot(&mut cluster, role, "early"));
+    ok(&cluster, &format!("freon ockg {load} -v s3v --inline never"));
+    put(&cluster, 2);
+
+    ok(&cluster, "admin replicationmanager stop");
+    roll_back(&mut cluster, &roles[..2], "early");
+    wait_for_report(&cluster, "UNDER_REPLICATED", "REPLICAS_DIFFER");
+    ok(&cluster, "admin replicationmanager start");
+    wait_until_merged(&cluster, 3, 42);
+    snapshot(&mut cluster, "dn1", "late");
+
+    roll_back(&mut cluster, &roles, "early");
+    eventually("the loss is reported", || {
+        let report = json(&cluster, "admin container report");
+        report["worst"].as_array()?.iter().any(|container| container["cause"] == "REPLICAS_WENT_BACK").then_some(())
+    });
+    roll_back(&mut cluster, &roles[..1], "late");
+    wait_until_merged(&cluster, 3, 42);
+
+    drop(cluster.kill_role("dn1"));
+    drop(cluster.kill_role("dn3"));
+    wait_for_report(&cluster, "UNDER_REPLICATED", "DATANODE_DOWN");
+    ok(&cluster, &format!("freon ockv {load} -v s3v"));
+    [1, 2].into_iter().for_each(|key| verify(&cluster, key));
+    drop(cluster.kill_role("dn2"));
+    wait_for_report(&cluster, "MISSING", "DATANODE_DOWN");
+}
+
+#[test]
+fn rolled_back_shards_are_computed_from_the_others() {
+    let mut cluster = start(5, "rs-3-2-1024k");
+    put(&cluster, 1);
+    snapshot(&mut cluster, "dn1", "early");
+    put(&cluster, 2);
+    snapshot(&mut cluster, "dn2", "early");
+    put(&cluster, 3);
+    roll_back(&mut cluster, &["dn1", "dn2"], "early");
+    wait_until_merged(&cluster, 5, 3);
+    drop(cluster.kill_role("dn3"));
+    drop(cluster.kill_role("dn4"));
+    (1..=3).for_each(|key| verify(&cluster, key));
+}

@@ -1,0 +1,58 @@
+//! The health that admins see. Unlike the repair plan, it does not wait until a silent datanode is DEAD.
+
+use std::collections::BTreeSet;
+
+use ozone_common::id::DatanodeId;
+
+use super::replication::{Health, Holder, Known};
+use crate::tables::container::{Container, ContainerState};
+
+/// Why a container is not HEALTHY, if the number of its replicas does not explain that.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Cause {
+    /// Its replicas hold less than the SCM recorded.
+    WentBack,
+    /// Its replicas hold different blocks or deletes.
+    ReplicasDiffer,
+    /// A member is STALE or DEAD.
+    DatanodeDown,
+}
+
+impl Cause {
+    /// Returns the name shown in reports.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::WentBack => "REPLICAS_WENT_BACK",
+            Self::ReplicasDiffer => "REPLICAS_DIFFER",
+            Self::DatanodeDown => "DATANODE_DOWN",
+        }
+    }
+}
+
+/// What can be read of a container now.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Availability {
+    /// `Missing`, `UnderReplicated` or `Healthy`.
+    pub health: Health,
+    /// Members that have a replica and are not STALE.
+    pub live: usize,
+    /// Whether a member is STALE or DEAD.
+    pub has_stale_member: bool,
+}
+
+/// Counts the members of a container, in any state, that can serve reads. `stale` includes DEAD datanodes.
+pub fn availability(container: &Container, holders: &[Holder], stale: &BTreeSet<DatanodeId>) -> Availability {
+    let members = || holders.iter().filter(|holder| container.has(holder.node));
+    // The first reports of an open container arrive one after another. It has a mark once all members reported.
+    let may_lag = container.state < ContainerState::Closed && container.mark.is_none();
+    let is_live = |holder: &&Holder| !stale.contains(&holder.node) && (may_lag || holder.replica != Known::Lost);
+    let live = members().filter(is_live).count();
+    let undamaged = members().filter(is_live).filter(|holder| !holder.is_damaged()).count();
+    let in_maintenance = members().filter(|holder| !is_live(holder) && holder.operation.is_maintenance()).count();
+    let health = match container.replication {
+        replication if live < replication.readable_from() => Health::Missing,
+        replication if undamaged + in_maintenance < replication.replicas() => Health::UnderReplicated,
+        _ => Health::Healthy,
+    };
+    Availability { health, live, has_stale_member: container.members.iter().any(|member| stale.contains(member)) }
+}

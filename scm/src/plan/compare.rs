@@ -1,0 +1,210 @@
+//! Compares the replicas of a closed container, and keeps a plan from giving up a replica that holds unique data.
+//!
+//! Reports only show *that* replicas differ. Datanodes resolve the difference with a merge: the target lists the other
+//! replicas and fetches the blocks and deletes that it lacks. A merge carries a token that identifies the set of
+//! replicas, and the target reports the token once nothing is left to fetch. A replica is *covered*, and may be removed
+//! or replaced, when every sound member either equals it or reports the current token.
+//!
+//! The token changes when a replica appears, disappears or gains blocks, when a datanode restarts, and when the members
+//! change. Deletes leave it unchanged, because they cannot make a replica hold more.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use ozone_common::id::DatanodeId;
+use ozone_common::replication::Redundancy;
+use ozone_proto::scm::v1::ReplicaState;
+
+use super::replication::Plan;
+use crate::tables::container::Container;
+
+/// A reported replica.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Observed {
+    /// Its datanode.
+    pub node: DatanodeId,
+    /// The run of the datanode's process.
+    pub incarnation: [u8; 16],
+    /// The datanode is connected and not STALE, so the report is up to date.
+    pub is_current: bool,
+    /// Its state.
+    pub state: ReplicaState,
+    /// Its digest, once it is closed.
+    pub digest: Option<[u8; 32]>,
+    /// Its shard, from 1; 0 if that is not known.
+    pub place: u32,
+    /// Live blocks.
+    pub blocks: u32,
+    /// Block ids with a tombstone, if the datanode counts them.
+    pub deleted: Option<u32>,
+    /// Sum of hashes of the live blocks' ids.
+    pub block_ids: u32,
+    /// The token of its last complete merge.
+    pub merged: u32,
+    /// The number of merges that added blocks to it.
+    pub revision: u32,
+}
+
+impl Observed {
+    /// Whether it is an empty placeholder, made by a datanode that may have had a real replica before.
+    pub const fn is_hollow(&self) -> bool {
+        self.place == 0 && self.blocks == 0
+    }
+
+    /// Whether it is closed and undamaged.
+    pub fn is_sound(&self) -> bool {
+        self.state == ReplicaState::Closed && self.digest.is_some()
+    }
+
+    /// Whether a merge can list it now.
+    fn is_source(&self) -> bool {
+        self.is_current && (self.is_sound() || self.state == ReplicaState::Unhealthy)
+    }
+}
+
+/// The reported replicas of one container.
+#[derive(Clone, Copy, Debug)]
+pub struct Comparison<'a> {
+    /// The container's record.
+    pub container: &'a Container,
+    /// Its replicas, of members and others.
+    pub replicas: &'a [Observed],
+}
+
+impl<'a> Comparison<'a> {
+    /// Returns the replicas that a merge reads, the undamaged ones first.
+    pub fn sources(self) -> impl Iterator<Item = &'a Observed> {
+        let of = move |sound| self.replicas.iter().filter(move |it| it.is_source() && it.is_sound() == sound);
+        of(true).chain(of(false))
+    }
+
+    /// Returns the token of a merge that begins now. It is never 0.
+    pub fn token(self) -> u32 {
+        let hash = |replica: &Observed| {
+            let mut hasher = DefaultHasher::new();
+            let Observed { node, incarnation, state, place, revision, .. } = replica;
+            (self.container.epoch, node.as_bytes(), incarnation, *state as i32, place, revision).hash(&mut hasher);
+            hasher.finish() as u32
+        };
+        self.sources().map(hash).fold(0, u32::wrapping_add).max(1)
+    }
+
+    fn sound_among(self, members: &'a [DatanodeId]) -> impl Iterator<Item = &'a Observed> {
+        let was_written = self.replicas.iter().any(|replica| replica.blocks > 0);
+        let has_shards = self.container.replication.scheme().is_some();
+        self.replicas.iter().filter(move |replica| {
+            let place = members.iter().position(|member| *member == replica.node).map(|at| at as u32 + 1);
+            let fits = place.is_some_and(|place| !has_shards || [0, place].contains(&replica.place));
+            fits && replica.is_current && replica.is_sound() && !(was_written && replica.is_hollow())
+        })
+    }
+
+    /// Returns the members' replicas that are closed, undamaged and up to date in their report.
+    pub fn sound_members(self) -> impl Iterator<Item = &'a Observed> {
+        self.sound_among(&self.container.members)
+    }
+
+    /// Whether two replicas hold the same blocks and deletes. Packed shards are compared with the mark instead.
+    fn are_same(self, one: &Observed, other: &Observed) -> bool {
+        let are_closed = one.digest.is_some() && other.digest.is_some();
+        match self.container.replication.redundancy {
+            Redundancy::EcPacked(_) => true,
+            Redundancy::Ec(_) => {
+                are_closed && (one.blocks, one.deleted, one.block_ids) == (other.blocks, other.deleted, other.block_ids)
+            }
+            _ => are_closed && one.digest == other.digest,
+        }
+    }
+
+    /// Whether the sound members differ in a way that a merge can resolve.
+    ///
+    /// Shards may keep differing after a merge, in blocks of which too few shards exist to compute the others.
+    pub fn members_differ(self) -> bool {
+        let Some(first) = self.sound_members().next() else { return false };
+        if self.sound_members().all(|other| self.are_same(first, other)) {
+            return false;
+        }
+        let token = self.token();
+        self.container.replication.scheme().is_none() || self.sound_members().any(|member| member.merged != token)
+    }
+
+    fn is_covered_by(self, replica: &Observed, members: &'a [DatanodeId]) -> bool {
+        if replica.is_hollow() {
+            return true;
+        }
+        let others = || self.sound_among(members).filter(|member| member.node != replica.node);
+        if others().count() < self.container.replication.readable_from() {
+            return false;
+        }
+        if let Redundancy::EcPacked(_) = self.container.replication.redundancy {
+            return super::marks::shard_blocks(self.container, replica.place).is_none_or(|all| replica.blocks <= all);
+        }
+        others().all(|member| self.are_same(member, replica) || replica.is_source() && member.merged == self.token())
+    }
+
+    /// Whether the sound members hold every live block and every delete of the replica on `node`, if there is one.
+    pub fn is_covered(self, node: DatanodeId) -> bool {
+        self.of(node).is_none_or(|replica| self.is_covered_by(replica, &self.container.members))
+    }
+
+    /// Returns the replica on a datanode.
+    pub fn of(self, node: DatanodeId) -> Option<&'a Observed> {
+        self.replicas.iter().find(|replica| replica.node == node)
+    }
+
+    /// Returns the replicas, other than those of sound members, that may hold data which the members lack.
+    pub fn uncovered(self) -> impl Iterator<Item = &'a Observed> {
+        self.replicas.iter().filter(move |replica| {
+            replica.is_current
+                && self.sound_members().all(|member| member.node != replica.node)
+                && !self.is_covered(replica.node)
+        })
+    }
+
+    /// Returns the sound members that have to merge the other replicas.
+    pub fn merge_targets(self) -> Vec<DatanodeId> {
+        if matches!(self.container.replication.redundancy, Redundancy::EcPacked(_)) {
+            return Vec::new();
+        }
+        let differ = self.members_differ();
+        if !differ && !self.uncovered().any(Observed::is_source) {
+            return Vec::new();
+        }
+        // Copies that differ in spite of a token have missed a delete since.
+        let (token, all) = (self.token(), differ && self.container.replication.scheme().is_none());
+        self.sound_members().filter(|member| all || member.merged != token).map(|member| member.node).collect()
+    }
+
+    /// Takes every step out of a plan that would give up an uncovered replica.
+    pub fn restrain(self, plan: &mut Plan) {
+        plan.remove.retain(|node| self.is_covered(*node));
+        for missing in &mut plan.missing {
+            missing.renew = missing.renew.filter(|node| self.is_covered(*node));
+        }
+        // A replaced shard stays on its datanode until it is covered, and that datanode cannot leave until then.
+        let Some(after) = plan.members.as_mut().filter(|_| self.container.replication.scheme().is_none()) else {
+            return;
+        };
+        let is_needed = |replica: &&Observed| {
+            self.container.has(replica.node)
+                && !after.contains(&replica.node)
+                && replica.is_current
+                && !Comparison { container: self.container, replicas: self.replicas }.is_covered_by(replica, after)
+        };
+        let kept: Vec<DatanodeId> = self.replicas.iter().filter(is_needed).map(|replica| replica.node).collect();
+        let stays = |node: &&DatanodeId| after.contains(node) || kept.contains(node);
+        let added = after.iter().filter(|node| !self.container.has(**node));
+        let members: Vec<DatanodeId> = self.container.members.iter().filter(stays).chain(added).copied().collect();
+        plan.members = (members != self.container.members).then_some(members);
+    }
+
+    /// Returns the best sound copy outside the membership, if no member has one.
+    ///
+    /// It can become a member safely: a member that returns with more blocks is merged, not displaced.
+    pub fn survivor(self) -> Option<&'a Observed> {
+        if self.container.replication.scheme().is_some() || self.sound_members().next().is_some() {
+            return None;
+        }
+        let fits = |replica: &&Observed| replica.is_sound() && replica.blocks > 0 && !self.container.has(replica.node);
+        self.sources().filter(fits).max_by_key(|replica| (replica.blocks, replica.node))
+    }
+}

@@ -1,0 +1,176 @@
+//! A model of replicas as sets of blocks and deletes. It carries out plans and merges in random order.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ozone_common::id::{ContainerId, DatanodeId};
+use ozone_proto::scm::v1::ReplicaState;
+use proptest::prelude::*;
+
+use super::compare::{Comparison, Observed};
+use super::marks;
+use super::replication::{Health, Holder, Known, plan};
+use crate::tables::container::{Container, ContainerState};
+use crate::tables::container_mark::Mark;
+use crate::tables::operation::Operation;
+
+/// Bit `n` stands for block `n`.
+#[derive(Clone, Copy, Default, Debug)]
+struct Replica {
+    blocks: u8,
+    deleted: u8,
+    is_damaged: bool,
+    is_leaving: bool,
+    place: u32,
+    merged: u32,
+    revision: u32,
+}
+
+type Replicas = BTreeMap<DatanodeId, Replica>;
+
+fn node(n: u8) -> DatanodeId {
+    DatanodeId::from_bytes([n; 16])
+}
+
+fn container(replication: &str, members: u8, mark: Option<Mark>) -> Container {
+    let mut container = crate::tables::container::Container::decode(&7_u64.to_be_bytes(), &[8, 3, 16, 3]).unwrap();
+    assert_eq!((container.id, container.state), (ContainerId::new(7).unwrap(), ContainerState::Closed));
+    (container.replication, container.mark) = (replication.parse().unwrap(), mark);
+    container.members = (1..=members).map(node).collect();
+    container
+}
+
+fn observe(replicas: &Replicas) -> Vec<Observed> {
+    let one = |(node, replica): (&DatanodeId, &Replica)| {
+        let mut digest = [replica.blocks; 32];
+        digest[0] = replica.deleted;
+        Observed {
+            node: *node,
+            incarnation: [0; 16],
+            is_current: true,
+            state: if replica.is_damaged { ReplicaState::Unhealthy } else { ReplicaState::Closed },
+            digest: Some(digest),
+            place: replica.place,
+            blocks: replica.blocks.count_ones(),
+            deleted: Some(replica.deleted.count_ones()),
+            block_ids: replica.blocks.into(),
+            merged: replica.merged,
+            revision: replica.revision,
+        }
+    };
+    replicas.iter().map(one).collect()
+}
+
+/// Returns the live blocks of which at least `needed` different shards exist, and all deletes.
+fn union(replicas: &Replicas, needed: usize) -> (u8, u8) {
+    let deleted = replicas.values().fold(0, |all, replica| all | replica.deleted);
+    let is_readable = |bit: &u8| {
+        let places = replicas.values().filter(|replica| replica.blocks & bit != 0).map(|replica| replica.place);
+        places.collect::<BTreeSet<_>>().len() >= needed
+    };
+    ((0..8).map(|n| 1 << n).filter(is_readable).sum::<u8>() & !deleted, deleted)
+}
+
+/// Carries out one of the steps that are due. Returns the health once there is none.
+fn step(container: &mut Container, replicas: &mut Replicas, choice: usize) -> Option<Health> {
+    let observed = observe(replicas);
+    let holder = |replica: &Observed| Holder {
+        node: replica.node,
+        operation: if replicas[&replica.node].is_leaving { Operation::Decommissioning } else { Operation::InService },
+        replica: Known::Reported(replica.state, replica.digest),
+        place: replica.place,
+    };
+    let holders: Vec<Holder> = observed.iter().map(holder).collect();
+    let comparison = Comparison { container, replicas: &observed };
+    let mut planned = plan(container, &holders);
+    comparison.restrain(&mut planned);
+    let (targets, token) = (comparison.merge_targets(), comparison.token());
+    let source = comparison.sound_members().nth(choice % 2).or(comparison.sound_members().next()).unwrap().node;
+    let (blocks, deleted) = union(replicas, container.replication.readable_from());
+    let has_other_work = planned.members.is_some() || !planned.remove.is_empty() || !planned.missing.is_empty();
+    if !targets.is_empty() && (!has_other_work || choice.is_multiple_of(3)) {
+        let target = replicas.get_mut(&targets[choice % targets.len()]).unwrap();
+        target.revision += u32::from(blocks & !target.blocks != 0);
+        (target.blocks, target.deleted, target.merged) = ((target.blocks | blocks) & !deleted, deleted, token);
+    } else if let Some(members) = planned.members {
+        (container.members, container.epoch) = (members, container.epoch + 1);
+    } else if let Some(missing) = planned.missing.first() {
+        // The worst case: the new replica is no better than one member.
+        let place = missing.shard.max(1);
+        let made = Replica { place, is_leaving: false, merged: 0, revision: 0, ..replicas[&source] };
+        let made = Replica { blocks: made.blocks & blocks, ..made };
+        let spare = (100..).map(node).find(|node| !replicas.contains_key(node)).unwrap();
+        replicas.insert(missing.renew.filter(|_| choice.is_multiple_of(2)).unwrap_or(spare), made);
+    } else if let Some(node) = planned.remove.first() {
+        replicas.remove(node);
+    } else {
+        return Some(planned.health);
+    }
+    None
+}
+
+fn replica() -> impl Strategy<Value = Replica> {
+    let deleted = prop_oneof![3 => Just(0), 1 => any::<u8>()];
+    (any::<[u8; 2]>(), deleted, prop::bool::weighted(0.15), prop::bool::weighted(0.3), 1..=5_u32).prop_map(
+        |([one, other], deleted, is_damaged, is_leaving, place)| Replica {
+            blocks: (one | other) & !deleted,
+            deleted,
+            is_damaged,
+            is_leaving,
+            place,
+            ..Replica::default()
+        },
+    )
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 2000, failure_persistence: None, ..ProptestConfig::default() })]
+    #[test]
+    fn no_step_loses_a_block_or_a_delete_and_all_members_end_with_the_union(
+        all in prop::collection::vec(replica(), 5..8), is_coded: bool, choices in prop::collection::vec(0..60_usize, 50),
+    ) {
+        let (replication, members) = if is_coded { ("rs-3-2-1024k", 5) } else { ("THREE", 3) };
+        let mut container = container(replication, members, None);
+        let needed = container.replication.readable_from();
+        let place = |(n, replica): (u8, Replica)| {
+            let place = if !is_coded { 1 } else if n <= members { n.into() } else { replica.place };
+            (node(n), Replica { place, is_damaged: replica.is_damaged && usize::from(n) > needed, ..replica })
+        };
+        let mut replicas: Replicas = (1..).zip(all).map(place).collect();
+        let expected = union(&replicas, needed);
+        for choice in choices.into_iter().chain(0..300) {
+            let health = step(&mut container, &mut replicas, choice);
+            let (blocks, deleted) = union(&replicas, needed);
+            prop_assert_eq!((blocks & expected.0, deleted), expected, "{:?} {:?}", container, replicas);
+            if let Some(health) = health {
+                prop_assert_eq!((health, replicas.len()), (Health::Healthy, usize::from(members)));
+                for replica in replicas.values() {
+                    prop_assert_eq!((replica.blocks & expected.0, replica.deleted), expected);
+                    prop_assert!(!replica.is_leaving && !replica.is_damaged);
+                }
+                return Ok(());
+            }
+        }
+        prop_assert!(false, "it never settles: {container:?} {replicas:?}");
+    }
+}
+
+#[test]
+fn a_loss_outlasts_deletes_of_unused_ids_and_ends_when_the_blocks_return() {
+    let review = |container: &mut Container, held: &[(u8, u8)]| {
+        let one = |(n, &(blocks, deleted))| (node(n), Replica { blocks, deleted, place: 1, ..Replica::default() });
+        let observed = observe(&(1..).zip(held).map(one).collect());
+        let review = marks::review(Comparison { container, replicas: &observed }, false);
+        container.mark = review.update.or(container.mark.take());
+        review.went_back
+    };
+    let container = &mut container("THREE", 3, None);
+    assert!(!review(container, &[(0b111, 0); 3]));
+    assert!(!review(container, &[(0b001, 0), (0b010, 0), (0b100, 0)]), "a merge restores all blocks");
+    assert!(!marks::explains_emptiness(container, Some(2)) && marks::explains_emptiness(container, Some(3)));
+    assert!(review(container, &[(0b001, 0); 3]));
+    assert!(review(container, &[(0b001, 0xf0); 3]));
+    assert!(!marks::explains_emptiness(container, Some(5)));
+    assert!(!review(container, &[(0b001, 0xf0), (0b001, 0xf0), (0b001, 0xf0), (0b111, 0)]));
+    assert!(!review(container, &[(0b111, 0xf0); 3]));
+    assert_eq!(container.mark, Some(Mark { blocks: 3, deleted: 4, is_final: true, ..Mark::default() }));
+}

@@ -1,0 +1,130 @@
+//! Keeps the high-water mark of a container's contents, and detects that all replicas went back in time.
+//!
+//! A delete turns a live block into a tombstone or adds a tombstone for an unused id. So neither the number of
+//! tombstones nor the sum of blocks and tombstones ever falls, unless a replica loses state.
+
+use ozone_common::replication::Redundancy;
+
+use super::compare::{Comparison, Observed};
+use crate::tables::container::{Container, ContainerState};
+use crate::tables::container_mark::Mark;
+
+/// The result of comparing a container's replicas with its mark.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Review {
+    /// The members hold less than the mark, and no reported replica can make up for that.
+    pub went_back: bool,
+    /// The mark to record, if it changes.
+    pub update: Option<Mark>,
+}
+
+fn lacks_ids(mark: &Mark, blocks: u32, deleted: u32) -> bool {
+    u64::from(blocks) + u64::from(deleted) < u64::from(mark.blocks) + u64::from(mark.deleted)
+}
+
+fn is_below(mark: &Mark, blocks: u32, deleted: u32) -> bool {
+    deleted < mark.deleted || lacks_ids(mark, blocks, deleted)
+}
+
+/// Returns the recorded number of blocks of a packed container's shard, from 1.
+pub fn shard_blocks(container: &Container, place: u32) -> Option<u32> {
+    container.mark.as_ref()?.shards.get(place.checked_sub(1)? as usize).copied()
+}
+
+/// Whether a shard of a packed container has fewer blocks than were written to it.
+pub fn is_short(container: &Container, place: u32, blocks: u64) -> bool {
+    shard_blocks(container, place).is_some_and(|all| blocks < all.into())
+}
+
+/// Whether a replica without blocks is empty because of deletes, as far as the mark can tell.
+pub fn explains_emptiness(container: &Container, deleted: Option<u32>) -> bool {
+    let (Some(mark), Some(deleted)) = (&container.mark, deleted) else { return true };
+    !mark.is_lost && !is_below(mark, 0, deleted)
+}
+
+/// Returns the mark for a copy that takes over after all members were lost, if the present mark cannot vouch for it.
+///
+/// The copy may have been dropped from a write. The mark is set above it, so that it counts as incomplete.
+pub fn for_survivor(comparison: Comparison<'_>, survivor: &Observed) -> Option<Mark> {
+    let container = comparison.container;
+    let is_unsure = match &container.mark {
+        Some(mark) => !mark.is_final && mark.blocks > 0,
+        None => container.members.iter().all(|member| comparison.of(*member).is_none()),
+    };
+    let mark = container.mark.clone().unwrap_or_default();
+    is_unsure.then(|| Mark { blocks: mark.blocks.max(survivor.blocks + 1), is_final: true, is_lost: true, ..mark })
+}
+
+/// Compares the replicas with the mark. `awaits_member` says that a member may still report a replica.
+pub fn review(comparison: Comparison<'_>, awaits_member: bool) -> Review {
+    let container = comparison.container;
+    let mark = container.mark.clone().unwrap_or_default();
+    let review = match (container.replication.redundancy, container.state) {
+        (Redundancy::EcPacked(_), ContainerState::Closed) => packed(comparison, &mark),
+        (Redundancy::EcPacked(_), _) => Review::default(),
+        (_, ContainerState::Closed) => closed(comparison, &mark, awaits_member),
+        _ => {
+            let members = container.members.iter().map(|member| comparison.of(*member));
+            let raised = members.collect::<Option<Vec<_>>>().and_then(|members| raise(&mark, &members, false));
+            Review { went_back: false, update: raised.filter(|raised| raised.blocks > 0) }
+        }
+    };
+    Review { update: review.update.filter(|update| Some(update) != container.mark.as_ref()), ..review }
+}
+
+/// Returns what all `members` hold, unless that is below the mark.
+fn raise(mark: &Mark, members: &[&Observed], is_final: bool) -> Option<Mark> {
+    let blocks = members.iter().map(|member| member.blocks).min()?;
+    // `None` is the minimum of options: one datanode that does not count tombstones prevents a mark.
+    let deleted = members.iter().map(|member| member.deleted).min()??;
+    (!is_below(mark, blocks, deleted)).then(|| Mark { blocks, deleted, is_final, ..Mark::default() })
+}
+
+fn closed(comparison: Comparison<'_>, mark: &Mark, awaits_member: bool) -> Review {
+    let container = comparison.container;
+    let members: Vec<&Observed> = comparison.sound_members().collect();
+    let is_readable = members.len() >= container.replication.readable_from();
+    let below = |replica: &Observed| replica.deleted.is_some_and(|deleted| is_below(mark, replica.blocks, deleted));
+    if mark.is_lost {
+        // Tombstones of unused ids raise the sum as well, so only live blocks prove that the lost ones are back.
+        let is_back = |replica: &Observed| replica.blocks >= mark.blocks && !below(replica);
+        let is_restored = match container.replication.scheme() {
+            None => comparison.sources().any(|replica| replica.is_sound() && is_back(replica)),
+            Some(_) => is_readable && members.iter().all(|member| is_back(member)),
+        };
+        return Review {
+            went_back: !is_restored,
+            update: is_restored.then(|| Mark { is_lost: false, ..mark.clone() }),
+        };
+    }
+    if !is_readable || comparison.members_differ() || comparison.uncovered().next().is_some() {
+        return Review::default();
+    }
+    if members.iter().any(|member| below(member)) {
+        // A new leader's reports may be slightly older than the mark, but then they do not show fewer live blocks.
+        let lacks_blocks = |member: &&Observed| {
+            member.blocks < mark.blocks && member.deleted.is_some_and(|deleted| lacks_ids(mark, member.blocks, deleted))
+        };
+        let is_lost = !awaits_member && members.iter().any(lacks_blocks);
+        return Review { went_back: true, update: is_lost.then(|| Mark { is_lost, ..mark.clone() }) };
+    }
+    let is_whole = members.len() == container.members.len() && members.iter().any(|member| !member.is_hollow());
+    Review { went_back: false, update: raise(mark, &members, true).filter(|_| is_whole) }
+}
+
+fn packed(comparison: Comparison<'_>, mark: &Mark) -> Review {
+    let container = comparison.container;
+    let mut shards = mark.shards.clone();
+    shards.resize(container.members.len(), 0);
+    for replica in comparison.sources() {
+        if let Some(blocks) = replica.place.checked_sub(1).and_then(|at| shards.get_mut(at as usize)) {
+            *blocks = replica.blocks.max(*blocks);
+        }
+    }
+    let is_short = |member: &&Observed| is_short(container, member.place, member.blocks.into());
+    let (short, whole): (Vec<_>, Vec<_>) = comparison.sound_members().partition(is_short);
+    Review {
+        went_back: !short.is_empty() && whole.len() < container.replication.readable_from(),
+        update: Some(Mark { shards, is_final: true, ..Mark::default() }),
+    }
+}

@@ -1,0 +1,23 @@
+//! The high-water mark of a container's contents. It is stored in the container's record.
+
+use prost::Message;
+
+/// What all members of a container are known to have held. Replicas below the mark went back in time.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Mark {
+    /// Live blocks.
+    #[prost(uint32, tag = "1")]
+    pub blocks: u32,
+    /// Block ids with a tombstone.
+    #[prost(uint32, tag = "2")]
+    pub deleted: u32,
+    /// The mark was taken from closed replicas. Otherwise more blocks may have been written after it.
+    #[prost(bool, tag = "3")]
+    pub is_final: bool,
+    /// Blocks are missing from all replicas. The mark stays as it is until they return or an admin accepts the loss.
+    #[prost(bool, tag = "4")]
+    pub is_lost: bool,
+    /// For a packed container, the number of blocks of each shard. These never change.
+    #[prost(uint32, repeated, tag = "5")]
+    pub shards: Vec<u32>,
+}
