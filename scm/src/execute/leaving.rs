@@ -6,8 +6,10 @@ use std::sync::Arc;
 use ozone_common::id::{ContainerId, DatanodeId};
 use ozone_common::{Error, Result};
 
+use super::reconcile::observe;
 use super::survey::{Report, Surroundings, holders, is_void};
 use crate::leading::Leading;
+use crate::plan::compare::Comparison;
 use crate::plan::leaving::{Around, Wait, wait};
 use crate::plan::replication::Known;
 use crate::scm::{Scm, Steering, storage};
@@ -74,7 +76,11 @@ fn look(scm: &Scm, leading: Leading, steering: Steering, report: &Report) -> Res
             let others: Vec<_> = usable.map(|other| (other.id, other.room(None) >= room)).collect();
             let failures = report.failing.get(id).copied().unwrap_or(0);
             let facts = Around { repairs: steering.repairs, copying, failures, others: &others, dead: &dead };
-            let (why, on) = wait(&container, &holders, &facts);
+            let (mut why, on) = wait(&container, &holders, &facts);
+            let replicas = observe(&scm.seen.lock(), *id, &around.basis.stale);
+            if why == Wait::Settling && !(Comparison { container: &container, replicas: &replicas }).is_covered(node) {
+                why = Wait::Merging;
+            }
             let waiting = waits.entry(why).or_default();
             (waiting.containers, waiting.bytes) = (waiting.containers + 1, waiting.bytes + used);
             if waiting.some.len() < NAMED_MAX {

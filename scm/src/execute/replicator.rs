@@ -104,7 +104,6 @@ impl Replicator {
         let Some(leading) = self.scm.leadership.now() else {
             // Only the leader's report is up to date.
             self.publish(Report::default());
-            self.term = 0;
             return Ok(Next::InTime);
         };
         let now = self.scm.env.clock.boot();

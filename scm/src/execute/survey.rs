@@ -496,7 +496,7 @@ impl Survey {
         let waits = |holder: &&Holder| match holder.operation {
             Operation::Decommissioning if container.has(holder.node) => !is_empty,
             // A former member may hold the only copy of some blocks.
-            Operation::Decommissioning => !comparison.is_covered(holder.node),
+            Operation::Decommissioning => planned.health != Health::Unhealthy && !comparison.is_covered(holder.node),
             Operation::EnteringMaintenance(_) if container.has(holder.node) => {
                 !missing.is_empty() || members.is_some() || verdict.cause == Some(Cause::ReplicasDiffer)
             }

@@ -14,7 +14,7 @@ use ozone_common::id::DatanodeId;
 use ozone_common::replication::Redundancy;
 use ozone_proto::scm::v1::ReplicaState;
 
-use super::replication::Plan;
+use super::replication::{Health, Plan};
 use crate::tables::container::Container;
 
 /// A reported replica.
@@ -180,6 +180,10 @@ impl<'a> Comparison<'a> {
         for missing in &mut plan.missing {
             missing.renew = missing.renew.filter(|node| self.is_covered(*node));
         }
+        if plan.health == Health::Unhealthy {
+            // Without a sound member nothing can be merged. New copies take what all damaged members still hold.
+            return;
+        }
         // A replaced shard stays on its datanode until it is covered, and that datanode cannot leave until then.
         let Some(after) = plan.members.as_mut().filter(|_| self.container.replication.scheme().is_none()) else {
             return;
@@ -188,7 +192,7 @@ impl<'a> Comparison<'a> {
             self.container.has(replica.node)
                 && !after.contains(&replica.node)
                 && replica.is_current
-                && !Comparison { container: self.container, replicas: self.replicas }.is_covered_by(replica, after)
+                && !self.is_covered_by(replica, after)
         };
         let kept: Vec<DatanodeId> = self.replicas.iter().filter(is_needed).map(|replica| replica.node).collect();
         let stays = |node: &&DatanodeId| after.contains(node) || kept.contains(node);

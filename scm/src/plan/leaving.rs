@@ -41,6 +41,8 @@ pub enum Wait {
     Queued,
     /// A copy is on its way.
     Copying,
+    /// The members have yet to take the blocks and deletes that only some replicas hold.
+    Merging,
     /// A copy is there, and the record about to change.
     Settling,
 }
@@ -61,6 +63,7 @@ impl Wait {
             Self::Silent => "SILENT_DATANODE",
             Self::Queued => "QUEUED",
             Self::Copying => "COPYING",
+            Self::Merging => "MERGING",
             Self::Settling => "SETTLING",
         }
     }
@@ -80,6 +83,7 @@ impl Wait {
             Self::Silent => "a datanode that may have it is silent, and given up in a while",
             Self::Queued => "its turn to be copied will come",
             Self::Copying => "it is being copied",
+            Self::Merging => "its replicas differ and are being merged; if this lasts, see the logs of the datanodes",
             Self::Settling => "it is copied",
         }
     }

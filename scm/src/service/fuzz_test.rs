@@ -120,6 +120,10 @@ fn reports() -> Vec<NodeReport> {
         delete_sequence: 1,
         digest: vec![9; 32].into(),
         place: 1,
+        deleted_blocks: Some(2),
+        block_ids: 5,
+        merged: 6,
+        revision: 1,
     };
     let register = wire::Register {
         cluster: vec![7; 16].into(),
