@@ -36,7 +36,7 @@ pub struct Metrics {
     pub containers_unhealthy: Gauge,
     /// Containers whose replicas hold different blocks or deletes.
     pub containers_divergent: Gauge,
-    /// Replicas that were told to catch up with others by a merge.
+    /// Replicas that were told to fetch only the blocks and deletes that their datanode missed.
     pub catch_ups: Counter,
     /// Copies that datanodes were told to make.
     pub copies_begun: Counter,

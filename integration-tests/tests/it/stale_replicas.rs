@@ -10,7 +10,7 @@ use crate::heal::{json, ok, start_with};
 
 /// A cluster without spare datanodes in which none is given up, so that only merges can repair it.
 fn start(datanodes: u32, replication: &str) -> Cluster {
-    let cluster = start_with(datanodes, &["scm.dead_after=10m", "scm.open_containers=1"]);
+    let cluster = start_with(datanodes, &["scm.dead_after=10min", "scm.open_containers=1"]);
     ok(&cluster, &format!("sh bucket create /s3v/data --inline never --replication {replication}"));
     cluster
 }
@@ -71,11 +71,11 @@ fn wait_until_merged(cluster: &Cluster, members: usize, blocks: u64) {
     });
 }
 
-fn wait_for_report(cluster: &Cluster, health: &str, cause: &str) -> Value {
+fn wait_for_report(cluster: &Cluster, health: &str, cause: &str) {
     eventually(&format!("the report says {health} because of {cause}"), || {
-        let worst = json(cluster, "admin container report")["worst"][0].take();
-        (worst["health"] == health && worst["cause"] == cause).then_some(worst)
-    })
+        let worst = json(cluster, "admin container report")["worst"][0].clone();
+        (worst["health"] == health && worst["cause"] == cause).then_some(())
+    });
 }
 
 #[test]
@@ -98,7 +98,8 @@ fn rolled_back_copies_are_merged_and_a_rollback_of_all_is_reported() {
     roll_back(&mut cluster, &roles, "early");
     eventually("the loss is reported", || {
         let report = json(&cluster, "admin container report");
-        report["worst"].as_array()?.iter().any(|container| container["cause"] == "REPLICAS_WENT_BACK").then_some(())
+        let is_lost = |it: &Value| it["cause"] == "REPLICAS_WENT_BACK" && it["health"] != "UNDER_REPLICATED";
+        report["worst"].as_array()?.iter().any(is_lost).then_some(())
     });
     roll_back(&mut cluster, &roles[..1], "late");
     wait_until_merged(&cluster, 3, 42);

@@ -37,6 +37,7 @@ use crate::plan::placement::Candidate;
 use crate::plan::replication::{Health, Holder, Known, Missing};
 use crate::plan::spread::{Place, crowd};
 use crate::scm::{Scm, Steering, storage};
+use crate::tables::container::Container;
 use crate::tables::node;
 use crate::tables::operation::Operation;
 
@@ -381,7 +382,10 @@ impl Replicator {
         };
         let is_sent = self.scm.queues.send(target, leading.term, node_command::Command::Replicate(command));
         if is_sent {
-            self.scm.metrics.copies_begun.increment(1);
+            let metrics = &self.scm.metrics;
+            let counter =
+                if self.was_opened_during_pause(container) { &metrics.catch_ups } else { &metrics.copies_begun };
+            counter.increment(1);
             self.in_flight.add(
                 container.id,
                 target,
@@ -390,6 +394,15 @@ impl Replicator {
             );
         }
         Ok(is_sent)
+    }
+
+    /// Whether a container was recently opened with too few members. It then holds only blocks that were written while
+    /// a datanode was unavailable, and its first transfer is that datanode catching up.
+    fn was_opened_during_pause(&self, container: &Container) -> bool {
+        let age_ms = self.scm.now_ms().saturating_sub(container.opened_ms);
+        container.epoch == 1
+            && container.members.len() < container.replication.replicas()
+            && age_ms < self.scm.config.dead_after.as_millis()
     }
 
     fn address(&self, node: DatanodeId) -> Result<Option<NodeAddress>> {
