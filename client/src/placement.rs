@@ -63,18 +63,31 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// The error that the write would end with, such as `InsufficientDatanodes`.
+    /// The error that the write would end with, such as `InsufficientDatanodes`. Without a hint it only waits.
     pub async fn await_placement(
         &self,
         ctx: &CallContext,
         bucket: &BucketInfo,
         size_hint: Option<u64>,
     ) -> Result<(), Error> {
-        let leases = &self.inner.leases;
-        let needs_blocks = |length: &u64| *length > u64::from(bucket.inline_max);
-        let Some(length) = size_hint.filter(|length| leases.has_refusal() && needs_blocks(length)) else {
+        if !self.inner.leases.has_refusal() {
             return Ok(());
-        };
+        }
+        match size_hint {
+            Some(length) if length <= u64::from(bucket.inline_max) => Ok(()),
+            Some(length) => self.await_blocks(ctx, bucket, length).await,
+            None => {
+                // The key may turn out to need no large block, so only the write itself can fail.
+                if let Err(error) = self.await_blocks(ctx, bucket, u64::MAX).await {
+                    tracing::debug!(%error, "a write of unknown length begins although large blocks cannot be placed");
+                }
+                Ok(())
+            }
+        }
+    }
+
+    async fn await_blocks(&self, ctx: &CallContext, bucket: &BucketInfo, length: u64) -> Result<(), Error> {
+        let leases = &self.inner.leases;
         let replication: Replication = bucket.replication.parse()?;
         if length <= SMALL_BLOCK_MAX as u64 {
             return leases.await_ids(self, ctx, replication.small(), Size::Small).await;

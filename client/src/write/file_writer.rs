@@ -153,6 +153,19 @@ impl FileWriter {
         self.synced + self.inline.len() as u64
     }
 
+    /// Returns whether [`FileWriter::await_placement`] might wait, because a request for blocks was refused.
+    pub fn may_wait(&self) -> bool {
+        self.client.inner.leases.has_refusal()
+    }
+
+    /// Waits like [`Client::await_placement`] for a stream of unknown length.
+    ///
+    /// # Errors
+    /// Those of [`Client::await_placement`].
+    pub async fn await_placement(&mut self) -> Result<(), Error> {
+        self.client.await_placement(&self.ctx.renewed(STEP), &self.bucket, None).await
+    }
+
     /// Names the file while it is written to, whatever its path is; 0 once it is closed.
     pub fn lease(&self) -> u64 {
         self.lease

@@ -93,6 +93,7 @@ async fn an_outage_is_reported_with_its_numbers_and_ends_when_a_datanode_is_back
     let admit = |length| cluster.client.await_placement(&ctx, &bucket, Some(length));
     assert_eq!(admit(5000).await.unwrap_err().code, ErrorCode::InsufficientDatanodes);
     admit(100).await.expect("an inline value needs no datanode");
+    cluster.client.await_placement(&ctx, &bucket, None).await.expect("a value of unknown length may be inline");
     restart(&cluster.nodes[0]);
     eventually("writes are admitted", async || admit(5000).await.is_ok()).await;
     cluster.write(&pattern(5000), 5000).await.unwrap();

@@ -224,6 +224,8 @@ impl Block {
         }
         self.writer.write(new).await?;
         if self.flow.is_none() && self.unsynced > LITTLE {
+            // ORDER: before memory is reserved, so that a stream that waits for datanodes holds none.
+            self.writer.await_placement().await?;
             self.flow = open_flow(&gateway.memory).await;
         }
         let most = match (&self.flow, &self.standby) {

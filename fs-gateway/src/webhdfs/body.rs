@@ -120,7 +120,7 @@ pub(super) async fn create(asked: Asked) -> Answer<Reply> {
     let flow = asked.upload_flow().await?;
     let writer = asked.call.fs.create(&asked.call.ctx, &place, creation).await;
     asked.call.gateway.announced.end(&name);
-    pour(writer.map_err(|error| Fault::at(error, &asked.path))?, asked.body, flow).await?;
+    pour(writer.map_err(|error| Fault::at(error, &asked.path))?, asked, flow).await?;
     Ok(Reply::Created)
 }
 
@@ -131,12 +131,19 @@ pub(super) async fn append(asked: Asked) -> Answer<Reply> {
     let place = asked.call.place_to("append to", &asked.path).await?;
     let flow = asked.upload_flow().await?;
     let writer = asked.call.fs.append(&asked.call.ctx, &place).await;
-    pour(writer.map_err(|error| Fault::at(error, &asked.path))?, asked.body, flow).await?;
+    pour(writer.map_err(|error| Fault::at(error, &asked.path))?, asked, flow).await?;
     Ok(Reply::Empty)
 }
 
 /// Writes what the client brings, and closes the file.
-async fn pour(mut writer: FileWriter, mut body: Incoming, mut flow: Flow) -> Answer<()> {
+async fn pour(mut writer: FileWriter, asked: Asked, mut flow: Flow) -> Answer<()> {
+    if writer.may_wait() {
+        // An upload that waits for datanodes holds no memory.
+        drop(flow);
+        writer.await_placement().await?;
+        flow = asked.upload_flow().await?;
+    }
+    let mut body = asked.body;
     while let Some(bytes) = flow.receive_for(&mut writer, next(&mut body)).await?? {
         flow.received(bytes.len());
         writer.write(bytes).await?;

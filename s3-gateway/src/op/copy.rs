@@ -155,6 +155,7 @@ impl<B: Backend> Gateway<B> {
         lock: Option<&Lock>,
     ) -> S3Result<Stored> {
         let length = range.end - range.start;
+        self.client.await_placement(&place.ctx, bucket, Some(length)).await?;
         let _reservation = self.reserve_copy(length).await?;
         let source = found.place.address();
         let mut reader = self.read(&found.place.ctx, &source, &found.found, range, found.lock.as_ref())?;

@@ -88,6 +88,7 @@ mod tests {
             spent_ms: 5,
             reported: true,
             large_blocks: false,
+            mark: None,
         };
         let packed = "EC-PACKED/rs-3-2-1024k".parse().unwrap();
         let settled = 5 + SETTLE_MS;
