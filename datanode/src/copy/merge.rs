@@ -44,6 +44,8 @@ struct Merge<'a> {
     skips_lost: bool,
     /// Blocks that this merge tried to add.
     attempts: AtomicU64,
+    /// Blocks that it added.
+    added: AtomicU64,
 }
 
 /// Carries out a merge. Blocks that were added stay if it fails.
@@ -64,12 +66,16 @@ pub(super) async fn merge(
         return Err(Error::invalid(text));
     }
     let (code, skips_lost) = (scheme.map(|scheme| scheme.code()), command.partial);
-    let merge = Merge { copier, container, code, shard, sources, skips_lost, attempts: AtomicU64::new(0) };
+    let (attempts, added) = Default::default();
+    let merge = Merge { copier, container, code, shard, sources, skips_lost, attempts, added };
     let outcome = merge.run().await;
-    let blocks = merge.attempts.into_inner();
+    let blocks = merge.added.into_inner();
     if blocks > 0 {
+        metrics::counter!("ozone_datanode_merged_blocks_total").increment(blocks);
         tracing::info!(%container, blocks, complete = outcome.is_ok(), "merged missing blocks into a replica");
-        answered(|done| copier.store.end_restore(container, done)).await?;
+    }
+    if merge.attempts.into_inner() > 0 {
+        answered(|done| copier.store.end_restore(container, blocks > 0, done)).await?;
         let store = copier.store.clone();
         let saved = tokio::task::spawn_blocking(move || store.save_merge(container)).await;
         saved.map_err(|error| Error::internal(format!("failed to save the manifest after a merge: {error}")))??;
@@ -157,7 +163,7 @@ impl Merge<'_> {
         }
         self.begin(block).await?;
         shard::restore(self.copier, code, self.shard, block, parts.into_values().collect()).await?;
-        metrics::counter!("ozone_datanode_merged_blocks_total").increment(1);
+        self.added.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 
@@ -175,7 +181,7 @@ impl Merge<'_> {
         for at in from.iter().chain(from) {
             let Some(error) = incoming.take_from(&self.sources[*at].1).await? else {
                 incoming.finish().await?;
-                metrics::counter!("ozone_datanode_merged_blocks_total").increment(1);
+                self.added.fetch_add(1, Ordering::Relaxed);
                 return Ok(());
             };
             // The block counts as lost only if no source was merely unreachable.

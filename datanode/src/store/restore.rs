@@ -102,14 +102,20 @@ impl Store {
         Ok(Writer::new(self.shared.clone(), volume, replica, open).restoring())
     }
 
-    /// Ends the segments that a merge wrote to, and raises the replica's revision. [`Store::save_merge`] follows.
+    /// Ends the segments that a merge wrote to, and raises the revision if it added blocks.
+    /// [`Store::save_merge`] follows.
     ///
     /// # Errors
     /// As [`Store::discard_attempt`].
-    pub(crate) fn end_restore(&self, container: ContainerId, done: impl FnOnce(Result<(), Error>) + Send + 'static) {
+    pub(crate) fn end_restore(
+        &self,
+        container: ContainerId,
+        has_added: bool,
+        done: impl FnOnce(Result<(), Error>) + Send + 'static,
+    ) {
         if let Some(replica) = self.shared.get(container) {
             let mut state = replica.state.lock();
-            state.revision = state.revision.wrapping_add(1);
+            state.revision = state.revision.wrapping_add(has_added.into());
         }
         self.shared.changes.replica(container);
         match self.restore_place(container) {

@@ -442,7 +442,8 @@ async fn a_merge_is_not_reported_while_a_source_or_one_of_its_blocks_is_unavaila
     let reports = target.scm.reports();
     assert!(reports.iter().flat_map(|(_, report)| &report.containers).all(|replica| replica.merged == 0));
     target.node.client.holds(block(1, 3), &blocks[2]).await;
-    assert_eq!(target.merges(6, ReplicateContainer { partial: true, ..command }).await.blocks, 2);
+    let merged = target.merges(6, ReplicateContainer { partial: true, ..command }).await;
+    assert_eq!((merged.blocks, merged.revision), (2, 1), "a failed fetch must not invalidate the token");
 }
 
 #[tokio::test]

@@ -50,8 +50,10 @@ fn small_keys_are_packed_outlive_datanodes_and_give_their_space_back() {
     for container in &copies {
         ok(&cluster, &format!("admin container close {}", container["containerID"]));
     }
-    let before = eventually("they are packed", || packed(&cluster));
-    assert!(stored(&before) < BYTES * 18 / 10, "{} bytes for {BYTES}", stored(&before));
+    // Deletes of unused ids may cause a second packing, during which the blocks are stored twice.
+    eventually("they are packed into 1.8 times their size", || {
+        packed(&cluster).filter(|it| stored(it) < BYTES * 18 / 10)
+    });
     for load in [STAYS, GOES] {
         ok(&cluster, &format!("freon ockv {load}"));
     }

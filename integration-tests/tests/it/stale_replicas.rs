@@ -95,14 +95,22 @@ fn rolled_back_copies_are_merged_and_a_rollback_of_all_is_reported() {
     wait_until_merged(&cluster, 3, 42);
     snapshot(&mut cluster, "dn1", "late");
 
-    roll_back(&mut cluster, &roles, "early");
-    eventually("the loss is reported", || {
-        let report = json(&cluster, "admin container report");
-        let is_lost = |it: &Value| it["cause"] == "REPLICAS_WENT_BACK" && it["health"] != "UNDER_REPLICATED";
-        report["worst"].as_array()?.iter().any(is_lost).then_some(())
-    });
-    roll_back(&mut cluster, &roles[..1], "late");
-    wait_until_merged(&cluster, 3, 42);
+    for accepts_loss in [false, true] {
+        roll_back(&mut cluster, &roles, "early");
+        let lost: Vec<String> = eventually("the loss is reported", || {
+            let report = json(&cluster, "admin container report");
+            let worst = report["worst"].as_array()?;
+            let is_lost = |it: &Value| it["cause"] == "REPLICAS_WENT_BACK" && it["health"] != "UNDER_REPLICATED";
+            let ids = worst.iter().map(|it| it["containerID"].to_string());
+            worst.iter().any(is_lost).then(|| ids.collect())
+        });
+        if accepts_loss {
+            ok(&cluster, &format!("admin container accept-loss --yes {}", lost.join(" ")));
+            wait_until_merged(&cluster, 3, 1);
+        }
+        roll_back(&mut cluster, &roles[..1], "late");
+        wait_until_merged(&cluster, 3, 42);
+    }
 
     drop(cluster.kill_role("dn1"));
     drop(cluster.kill_role("dn3"));

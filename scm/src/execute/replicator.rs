@@ -38,6 +38,7 @@ use crate::plan::replication::{Health, Holder, Known, Missing};
 use crate::plan::spread::{Place, crowd};
 use crate::scm::{Scm, Steering, storage};
 use crate::tables::container::Container;
+use crate::tables::container_mark::Mark;
 use crate::tables::node;
 use crate::tables::operation::Operation;
 
@@ -140,7 +141,10 @@ impl Replicator {
         for containers in survey.marks.chunks(BATCH_MAX) {
             self.scm.log.propose(None, Command::SetContainerMarks { containers: containers.to_vec() }).await?;
         }
-        for (id, ..) in survey.marks.iter().filter(|(.., mark)| mark.is_lost) {
+        let is_new_loss = |(_, before, after): &&(_, Option<Mark>, Mark)| {
+            after.is_lost && before.as_ref().is_none_or(|before| !before.is_lost)
+        };
+        for (id, ..) in survey.marks.iter().filter(is_new_loss) {
             tracing::error!(
                 container_id = %id,
                 "all replicas lack blocks that the container had; bring back the datanodes or disks that hold them, \

@@ -353,6 +353,11 @@ impl Survey {
         let is_awaited = |holder: &Holder| container.has(holder.node) && holder.replica == Known::Awaited;
         let awaits_member = holders.iter().any(is_awaited);
         let mut review = marks::review(comparison, awaits_member);
+        if review.went_back && container.replication.scheme().is_some() {
+            // Shards of a lost block may be enough again once another datanode returns.
+            planned.remove.clear();
+            planned.missing.iter_mut().for_each(|missing| missing.renew = None);
+        }
         let is_usable = |replica: &&Observed| !around.removing.contains(&(container.id, replica.node));
         if planned.health <= Health::Unhealthy
             && planned.members.is_none()

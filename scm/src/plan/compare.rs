@@ -138,7 +138,14 @@ impl<'a> Comparison<'a> {
         if let Redundancy::EcPacked(_) = self.container.replication.redundancy {
             return super::marks::shard_blocks(self.container, replica.place).is_none_or(|all| replica.blocks <= all);
         }
-        others().all(|member| self.are_same(member, replica) || replica.is_source() && member.merged == self.token())
+        // A merge skips a block that has too few shards, which may be only because a member is absent.
+        let is_present = |member: &DatanodeId| self.of(*member).is_some_and(|it| it.is_source() && !it.is_hollow());
+        let was_merged = |member: &Observed| {
+            replica.is_source()
+                && member.merged == self.token()
+                && (self.container.replication.scheme().is_none() || members.iter().all(is_present))
+        };
+        others().all(|member| self.are_same(member, replica) || was_merged(member))
     }
 
     /// Whether the sound members hold every live block and every delete of the replica on `node`, if there is one.

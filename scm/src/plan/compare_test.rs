@@ -174,3 +174,57 @@ fn a_loss_outlasts_deletes_of_unused_ids_and_ends_when_the_blocks_return() {
     assert!(!review(container, &[(0b111, 0xf0); 3]));
     assert_eq!(container.mark, Some(Mark { blocks: 3, deleted: 4, is_final: true, ..Mark::default() }));
 }
+
+#[test]
+fn deletes_during_a_loss_do_not_keep_a_recovered_container_unhealthy() {
+    let mut container = container("rs-3-2-1024k", 5, None);
+    let mut went_back = |blocks, deleted| {
+        let one = |n: u8| (node(n), Replica { blocks, deleted, place: n.into(), ..Replica::default() });
+        let observed = observe(&(1..=5).map(one).collect());
+        let review = marks::review(Comparison { container: &container, replicas: &observed }, false);
+        container.mark = review.update.or(container.mark.take());
+        review.went_back
+    };
+    let history = [(0b1111, 0), (0b0011, 0), (0b0010, 0b0001), (0b0110, 0b0001), (0b1110, 0b0001)];
+    assert_eq!(history.map(|(blocks, deleted)| went_back(blocks, deleted)), [false, true, true, true, false]);
+}
+
+#[test]
+fn a_merge_does_not_cover_a_shard_while_a_member_is_absent() {
+    let container = container("rs-3-2-1024k", 5, None);
+    // Only the first three shards have the second block, and the first shard is damaged elsewhere.
+    let one = |n: u8| {
+        let blocks = if n <= 3 { 0b11 } else { 0b01 };
+        (node(n), Replica { blocks, place: n.into(), is_damaged: n == 1, ..Replica::default() })
+    };
+    let mut observed = observe(&(1..=5).map(one).collect());
+    observed[2].is_current = false;
+    let token = Comparison { container: &container, replicas: &observed }.token();
+    observed.iter_mut().for_each(|replica| replica.merged = token);
+    assert!(!Comparison { container: &container, replicas: &observed }.is_covered(node(1)));
+}
+
+#[test]
+fn a_damaged_member_can_leave_when_no_copy_is_sound() {
+    let container = container("THREE", 5, None);
+    let damaged = Replica { blocks: 1, place: 1, is_damaged: true, ..Replica::default() };
+    let observed = observe(&(1..=5).map(|n| (node(n), damaged)).collect());
+    let holder = |replica: &Observed| Holder {
+        node: replica.node,
+        operation: if replica.node == node(1) { Operation::Decommissioning } else { Operation::InService },
+        replica: Known::Reported(replica.state, replica.digest),
+        place: 1,
+    };
+    let mut planned = plan(&container, &observed.iter().map(holder).collect::<Vec<_>>());
+    Comparison { container: &container, replicas: &observed }.restrain(&mut planned);
+    assert_eq!(planned.members, Some([2, 3, 4, 5].map(node).to_vec()));
+}
+
+#[test]
+fn the_first_mark_of_a_packed_container_expects_equal_parity_shards() {
+    let container = container("EC-PACKED/rs-3-2-1024k", 5, None);
+    let one = |(n, blocks): (u8, u8)| (node(n), Replica { blocks, place: n.into(), ..Replica::default() });
+    let observed = observe(&(1..).zip([0b111, 0b1, 0b11, 0b1, 0b11]).map(one).collect());
+    let review = marks::review(Comparison { container: &container, replicas: &observed }, false);
+    assert_eq!(review.update.unwrap().shards, [3, 1, 2, 2, 2]);
+}

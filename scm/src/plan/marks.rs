@@ -86,16 +86,7 @@ fn closed(comparison: Comparison<'_>, mark: &Mark, awaits_member: bool) -> Revie
     let is_readable = members.len() >= container.replication.readable_from();
     let below = |replica: &Observed| replica.deleted.is_some_and(|deleted| is_below(mark, replica.blocks, deleted));
     if mark.is_lost {
-        // Tombstones of unused ids raise the sum as well, so only live blocks prove that the lost ones are back.
-        let is_back = |replica: &Observed| replica.blocks >= mark.blocks && !below(replica);
-        let is_restored = match container.replication.scheme() {
-            None => comparison.sources().any(|replica| replica.is_sound() && is_back(replica)),
-            Some(_) => is_readable && members.iter().all(|member| is_back(member)),
-        };
-        return Review {
-            went_back: !is_restored,
-            update: is_restored.then(|| Mark { is_lost: false, ..mark.clone() }),
-        };
+        return while_lost(comparison, mark, &members);
     }
     if !is_readable || comparison.members_differ() || comparison.uncovered().next().is_some() {
         return Review::default();
@@ -106,10 +97,37 @@ fn closed(comparison: Comparison<'_>, mark: &Mark, awaits_member: bool) -> Revie
             member.blocks < mark.blocks && member.deleted.is_some_and(|deleted| lacks_ids(mark, member.blocks, deleted))
         };
         let is_lost = !awaits_member && members.iter().any(lacks_blocks);
-        return Review { went_back: true, update: is_lost.then(|| Mark { is_lost, ..mark.clone() }) };
+        let held = members.iter().map(|member| member.blocks).min().unwrap_or(0);
+        return Review { went_back: true, update: is_lost.then(|| Mark { is_lost, held, ..mark.clone() }) };
     }
     let is_whole = members.len() == container.members.len() && members.iter().any(|member| !member.is_hollow());
     Review { went_back: false, update: raise(mark, &members, true).filter(|_| is_whole) }
+}
+
+/// Reviews a container whose blocks were found missing. `members` are its sound members.
+fn while_lost(comparison: Comparison<'_>, mark: &Mark, members: &[&Observed]) -> Review {
+    let replication = comparison.container.replication;
+    let is_readable = members.len() >= replication.readable_from();
+    // Tombstones of unused ids raise the sum as well, so only live blocks prove that the lost ones are back.
+    let is_back = |replica: &Observed| {
+        replica.blocks >= mark.blocks
+            && !replica.deleted.is_some_and(|deleted| lacks_ids(mark, replica.blocks, deleted))
+    };
+    let is_restored = match replication.scheme() {
+        None => comparison.sources().any(|replica| replica.is_sound() && is_back(replica)),
+        Some(_) => is_readable && members.iter().all(|member| is_back(member)),
+    };
+    if is_restored {
+        return Review { went_back: false, update: Some(Mark { is_lost: false, held: 0, ..mark.clone() }) };
+    }
+    let level = raise(&Mark::default(), members, true).filter(|_| is_readable && !comparison.members_differ());
+    let update = level.and_then(|level| {
+        // Blocks that were deleted from the members since the last review do not have to come back.
+        let gone = mark.held.saturating_sub(level.blocks).min(mark.blocks);
+        let (blocks, deleted) = (mark.blocks - gone, mark.deleted + gone);
+        (level.deleted >= deleted).then(|| Mark { blocks, deleted, held: level.blocks, ..mark.clone() })
+    });
+    Review { went_back: true, update }
 }
 
 fn packed(comparison: Comparison<'_>, mark: &Mark) -> Review {
@@ -121,6 +139,10 @@ fn packed(comparison: Comparison<'_>, mark: &Mark) -> Review {
             *blocks = replica.blocks.max(*blocks);
         }
     }
+    // Every parity shard has one block for each group.
+    let parity = shards.get_mut(container.replication.readable_from()..).unwrap_or_default();
+    let groups = parity.iter().copied().max().unwrap_or(0);
+    parity.fill(groups);
     let is_short = |member: &&Observed| is_short(container, member.place, member.blocks.into());
     let (short, whole): (Vec<_>, Vec<_>) = comparison.sound_members().partition(is_short);
     Review {

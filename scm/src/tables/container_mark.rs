@@ -14,10 +14,13 @@ pub struct Mark {
     /// The mark was taken from closed replicas. Otherwise more blocks may have been written after it.
     #[prost(bool, tag = "3")]
     pub is_final: bool,
-    /// Blocks are missing from all replicas. The mark stays as it is until they return or an admin accepts the loss.
+    /// Blocks are missing from all replicas. This stays set until they return or an admin accepts the loss.
     #[prost(bool, tag = "4")]
     pub is_lost: bool,
     /// For a packed container, the number of blocks of each shard. These never change.
     #[prost(uint32, repeated, tag = "5")]
     pub shards: Vec<u32>,
+    /// While `is_lost`, the live blocks that the members hold. When deletes lower this, `blocks` falls with it.
+    #[prost(uint32, tag = "6")]
+    pub held: u32,
 }
