@@ -70,12 +70,17 @@ fn stops_and_loses_nothing(role: Role, damage: Damage) {
     }
     it.start(&members);
     match (role, damage) {
-        (Role::Manager(_), Damage::Truncated) => {
+        (Role::Manager(group), Damage::Truncated) => {
+            // Depending on which files were cut, a member refuses to start or waits for one that has all entries.
             for name in &members {
-                let refusal = eventually("the member refuses to start", || it.cluster.exit_of(name));
-                let message = it.stderr(name);
-                assert!(!refusal.success() && message.contains(&format!("/{name}")), "{refusal}: {message}");
+                eventually("the member names the cause and the next step", || {
+                    let log = std::fs::read_to_string(it.cluster.data().join(format!("log/{name}.log"))).unwrap();
+                    let has_failed = it.cluster.exit_of(name).is_some_and(|status| !status.success());
+                    let is_waiting = log.contains("was committed; start a member that has that entry");
+                    (is_waiting || has_failed && it.stderr(name).contains(&format!("/{name}/"))).then_some(())
+                });
             }
+            assert_eq!(group.leader(&it.cluster), None);
         }
         (Role::Manager(group), _) => assert_fenced(&it, group, damage),
         (Role::Datanode, Damage::Older) => {
@@ -97,11 +102,9 @@ fn stops_and_loses_nothing(role: Role, damage: Damage) {
 fn assert_fenced(it: &Rollback, group: Group, damage: Damage) {
     it.wait_for("admin rollback status", |status| status[format!("{}Behind", group.name())].is_string());
     let cause = format!("the {}'s state is older than the cluster's", group.name().to_uppercase());
-    let write = match group {
-        Group::Om => "sh volume create /another",
-        Group::Scm => "sh key put /vol1/early-small/refused /bin/sh",
-    };
-    let refusal = it.ozone(write).unwrap_err();
+    // The OM holds no spare ids of this replication, so the write needs an allocation.
+    let refusal = it.ozone("sh bucket create /vol1/refused --replication ONE");
+    let refusal = refusal.and_then(|_| it.ozone("sh key put /vol1/refused/key /bin/sh")).unwrap_err();
     assert!(refusal.contains(&cause) && refusal.contains("newest data directories"), "{refusal}");
     match (group, damage) {
         (Group::Om, Damage::Wiped) => {}
