@@ -201,7 +201,7 @@ impl DataService {
         self.access.check_members(&open.members)?;
         connection.session.may_open(block)?;
         let durability = durability(open.durability)?;
-        let window = self.windows.open();
+        let window = self.windows.open()?;
         let new = NewReplica { members: &open.members, media: open.media().into() };
         let open = store::OpenBlock { block, epoch: open.epoch, new, durability };
         let writer = self.store.open_block(open)?;

@@ -18,10 +18,13 @@ const WINDOW_MAX: usize = 4 << 20;
 const WINDOW_MIN: usize = 1 << 20;
 /// A new window is this fraction of the unused budget.
 const SHARE: usize = 64;
+/// LIMIT: open blocks of all connections, at less than 1 KiB each.
+const OPEN_MAX: usize = 1 << 17;
 
 /// The budget of all writers.
 pub(crate) struct Windows {
     total: usize,
+    open: AtomicUsize,
     in_flight: AtomicUsize,
     /// Tasks of the connections that wait for budget, by connection number.
     waiting: Mutex<BTreeMap<u64, Waker>>,
@@ -45,7 +48,13 @@ impl Windows {
     /// Creates a budget of `total` bytes.
     pub fn new(total: usize) -> Arc<Self> {
         let waits = metrics::counter!("ozone_datanode_write_memory_waits_total");
-        Arc::new(Self { total, in_flight: AtomicUsize::new(0), waiting: Mutex::default(), waits })
+        Arc::new(Self {
+            total,
+            open: AtomicUsize::new(0),
+            in_flight: AtomicUsize::new(0),
+            waiting: Mutex::default(),
+            waits,
+        })
     }
 
     fn free(&self) -> usize {
@@ -53,9 +62,18 @@ impl Windows {
     }
 
     /// Returns the window of a new writer.
-    pub fn open(self: &Arc<Self>) -> Arc<Window> {
+    ///
+    /// # Errors
+    /// `Overloaded` if too many blocks are open.
+    pub fn open(self: &Arc<Self>) -> Result<Arc<Window>> {
         let bytes = (self.free() / SHARE).clamp(WINDOW_MIN, WINDOW_MAX);
-        Arc::new(Window { windows: self.clone(), bytes, in_flight: AtomicUsize::new(0) })
+        let open = self.open.fetch_add(1, Ordering::Relaxed);
+        let window = Window { windows: self.clone(), bytes, in_flight: AtomicUsize::new(0) };
+        if open >= OPEN_MAX {
+            let text = format!("cannot open a block: {OPEN_MAX} are open on this datanode; try again later");
+            return Err(Error::new(ErrorCode::Overloaded, text));
+        }
+        Ok(Arc::new(window))
     }
 
     /// Returns `Ready` if `connection` may deliver another chunk.
@@ -94,6 +112,12 @@ impl Window {
     }
 }
 
+impl Drop for Window {
+    fn drop(&mut self) {
+        self.windows.open.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 impl Drop for InFlight {
     fn drop(&mut self) {
         let windows = &self.window.windows;
@@ -124,7 +148,7 @@ mod tests {
     #[test]
     fn only_chunks_in_flight_use_the_budget() {
         let windows = Windows::new(256 << 20);
-        let open: Vec<Arc<Window>> = (0..10_000).map(|_| windows.open()).collect();
+        let open: Vec<Arc<Window>> = (0..10_000).map(|_| windows.open().unwrap()).collect();
         assert!(open.iter().all(|window| window.bytes() == 4 << 20));
         let woken = Arc::new(Woken(AtomicBool::new(false)));
         let waker = Waker::from(woken.clone());
@@ -133,7 +157,7 @@ mod tests {
         while windows.poll_free(1, &cx).is_ready() {
             chunks.push(open[chunks.len()].arrived(4 << 20).unwrap());
         }
-        assert_eq!((chunks.len(), windows.open().bytes()), (64, 1 << 20));
+        assert_eq!((chunks.len(), windows.open().unwrap().bytes()), (64, 1 << 20));
         assert!(!woken.0.load(Ordering::SeqCst));
         chunks.pop();
         assert!(woken.0.load(Ordering::SeqCst));
@@ -142,8 +166,17 @@ mod tests {
     }
 
     #[test]
+    fn the_open_blocks_of_a_datanode_are_limited() {
+        let windows = Windows::new(8 << 20);
+        let mut open: Vec<Arc<Window>> = (0..OPEN_MAX).map(|_| windows.open().unwrap()).collect();
+        assert_eq!(windows.open().err().unwrap().code, ErrorCode::Overloaded);
+        open.pop();
+        assert!(windows.open().is_ok());
+    }
+
+    #[test]
     fn a_writer_keeps_to_its_window_but_may_always_send_one_chunk() {
-        let window = Windows::new(8 << 20).open();
+        let window = Windows::new(8 << 20).open().unwrap();
         assert_eq!(window.bytes(), 1 << 20);
         let large = window.arrived(3 << 20).unwrap();
         assert_eq!(window.arrived(1).err().unwrap().code, ErrorCode::Overloaded);
