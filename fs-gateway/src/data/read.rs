@@ -72,12 +72,20 @@ async fn open(
                 return Ok((client.reader(&ctx, &address, &found, range)?, None));
             }
             let download = Arc::new(Download { lease: client.lease(&found, leased.clone()), found, range: leased });
-            gateway.downloads.put(name, Arc::downgrade(&download));
+            gateway.downloads.put(name.clone(), Arc::downgrade(&download));
             download
         }
     };
     let goes_on = is_sequential && range.end < download.range.end;
-    let reader = client.leased_reader(&ctx, &address, &download.found, range, download.lease.clone())?;
+    let found = match is_fresh(&download.found, gateway.env.clock.now_ms()) {
+        true => download.found.clone(),
+        // If the file is gone, the reader finds its blocks through the lease.
+        false => locate(gateway, &ctx, &ticket, &name, range.clone()).await.unwrap_or_else(|error| {
+            tracing::debug!(%error, "a file that is being read was not found again; reading on under its lease");
+            download.found.clone()
+        }),
+    };
+    let reader = client.leased_reader(&ctx, &address, &found, range, download.lease.clone())?;
     Ok((reader, goes_on.then_some(download)))
 }
 
