@@ -1,35 +1,83 @@
 //! Memory that the writers of a client share, so that it does not grow with their number.
+//!
+//! Each replication has budgets of its own, so writers that wait for one kind of container do not delay the others.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use ozone_common::Error;
+use ozone_common::replication::Replication;
+use ozone_common::{Error, ErrorCode};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
 
-/// LIMIT: bytes that narrow writers have on their way to datanodes. Further ones wait for datanodes only, never for a
-/// client.
-const NARROW_IN_FLIGHT_MAX: usize = 32 << 20;
+/// LIMIT: chunks that narrow writers have on their way to datanodes.
+const CHUNKS_MAX: usize = 128;
+/// How long a chunk waits for its turn. It is in memory already, so it may go ahead of chunks that are stuck.
+const CHUNK_PATIENCE: Duration = Duration::from_secs(1);
+/// LIMIT: bytes of staged stripes that narrow writers read back and write at a time.
+const STRIPE_BYTES_MAX: usize = 64 << 20;
+/// LIMIT: how long a stripe waits for that memory. Thousands of uploads may complete a stripe at the same moment.
+const STRIPE_PATIENCE: Duration = Duration::from_secs(300);
 /// LIMIT: files that keep more than a few bytes to merge their last blocks (`tail.rs`).
 const LONG_TAILS_MAX: usize = 128;
 
+type Budgets = Mutex<BTreeMap<Replication, Arc<Semaphore>>>;
+
 /// The budgets of one client.
 pub(crate) struct WriteBudgets {
-    narrow: Arc<Semaphore>,
+    chunks: Budgets,
+    stripes: Budgets,
     pub(super) long_tails: Arc<Semaphore>,
 }
 
 impl Default for WriteBudgets {
     fn default() -> Self {
-        Self {
-            narrow: Arc::new(Semaphore::new(NARROW_IN_FLIGHT_MAX)),
-            long_tails: Arc::new(Semaphore::new(LONG_TAILS_MAX)),
-        }
+        let long_tails = Arc::new(Semaphore::new(LONG_TAILS_MAX));
+        Self { chunks: Budgets::default(), stripes: Budgets::default(), long_tails }
     }
 }
 
+fn budget(budgets: &Budgets, replication: Replication, size: usize) -> Arc<Semaphore> {
+    budgets.lock().entry(replication).or_insert_with(|| Arc::new(Semaphore::new(size))).clone()
+}
+
 impl WriteBudgets {
-    /// Waits until a narrow writer may send `bytes`.
-    pub(super) async fn narrow(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Error> {
-        let permit = self.narrow.clone().acquire_many_owned(bytes.min(NARROW_IN_FLIGHT_MAX) as u32).await;
-        permit.map_err(|error| Error::internal(format!("waiting for write memory: {error}")))
+    /// Waits briefly for the turn of a narrow writer's chunk. Returns `None` if the chunk goes out of turn.
+    pub(super) async fn chunk(&self, replication: Replication) -> Option<OwnedSemaphorePermit> {
+        let chunks = budget(&self.chunks, replication, CHUNKS_MAX);
+        timeout(CHUNK_PATIENCE, chunks.acquire_owned()).await.ok()?.ok()
+    }
+
+    /// Waits for the memory to write `bytes` that were staged. Their parity takes about as much again.
+    ///
+    /// # Errors
+    /// `Overloaded` if that takes too long.
+    pub(super) async fn stripe(&self, replication: Replication, bytes: u64) -> Result<OwnedSemaphorePermit, Error> {
+        let stripes = budget(&self.stripes, replication, STRIPE_BYTES_MAX);
+        let permits = (2 * bytes).min(STRIPE_BYTES_MAX as u64) as u32;
+        timeout(STRIPE_PATIENCE, stripes.acquire_many_owned(permits)).await.ok().and_then(Result::ok).ok_or_else(|| {
+            let text = format!("cannot write a stripe of {replication}: too many wait for datanodes; try again later");
+            Error::new(ErrorCode::Overloaded, text)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn stuck_writers_hold_up_neither_chunks_nor_other_replications() {
+        let [stuck, other] = ["rs-6-3-1024k", "rs-3-2-1024k"].map(|text| text.parse::<Replication>().unwrap());
+        let budgets = WriteBudgets::default();
+        let mut held = vec![budgets.stripe(stuck, 1 << 30).await.unwrap()];
+        while let Some(turn) = budgets.chunk(stuck).await {
+            held.push(turn);
+        }
+        assert_eq!(held.len(), 1 + CHUNKS_MAX);
+        assert!(budgets.chunk(other).await.is_some());
+        assert!(budgets.stripe(other, 1 << 30).await.is_ok());
     }
 }

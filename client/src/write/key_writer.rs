@@ -341,7 +341,7 @@ impl KeyWriter {
 
     /// Sends or stages a chunk, and returns when its memory is free again.
     async fn send_narrow(&mut self, chunk: Payload) -> Result<(), Error> {
-        let permit = self.client.inner.write_budgets.narrow(chunk.len()).await?;
+        let permit = self.client.inner.write_budgets.chunk(self.replication).await;
         let Some(scheme) = self.replication.scheme() else {
             self.send(chunk).await?;
             if let Some(LargeBlock::Copies(block)) = &mut self.block {
@@ -353,12 +353,13 @@ impl KeyWriter {
         self.staging.add(&self.client, &ctx, (self.replication, self.durability), chunk.into_bytes()).await?;
         drop(permit);
         if self.staging.length() >= scheme.stripe_size() as u64 {
-            let _permit = self.client.inner.write_budgets.narrow(scheme.stripe_size()).await?;
+            let permit = self.client.inner.write_budgets.stripe(self.replication, self.staging.length()).await?;
             self.unstage().await?;
             let rest = std::mem::take(&mut self.chunk);
             if !rest.is_empty() {
                 self.send(rest).await?;
             }
+            drop(permit);
             self.end_partial_stripe().await?;
         }
         Ok(())
@@ -461,10 +462,9 @@ impl KeyWriter {
         if self.length == 0 {
             return Ok(written);
         }
-        let mut _permit = None;
+        let mut permit = None;
         if self.staging.length() != 0 {
-            // Parity takes about as much memory again.
-            _permit = Some(self.client.inner.write_budgets.narrow(2 * self.staging.length() as usize).await?);
+            permit = Some(self.client.inner.write_budgets.stripe(self.replication, self.staging.length()).await?);
             Box::pin(self.unstage()).await?;
         }
         if !self.streaming || self.length <= SMALL_BLOCK_MAX as u64 && self.block.is_none() && self.blocks.is_empty() {
@@ -499,6 +499,7 @@ impl KeyWriter {
                 self.send(rest).await?;
             }
         }
+        drop(permit);
         self.end_block().await?;
         Ok(self.written(written))
     }

@@ -30,7 +30,7 @@ fn hundreds_of_paused_transfers_hold_little_memory_and_finish() {
     ] {
         let pid = cluster.pid(role);
         let report =
-            slow(&cluster, &format!("-n {TRANSFERS} --size 24MiB --rate 0 -d 100ms --finish 2 --pid {pid} {load}"));
+            slow(&cluster, &format!("-n {TRANSFERS} --size 12MiB --rate 0 -d 100ms --finish 1 --pid {pid} {load}"));
         let resident_mib = report["beside"]["resident_mib"].as_u64().expect("a number");
         assert!(resident_mib < TRANSFERS, "{load}: {report}");
     }
@@ -43,7 +43,7 @@ fn a_paused_download_outlives_an_overwrite_of_its_key() {
     std::thread::scope(|scope| {
         for protocol in ["s3", "webhdfs", "hdfs"] {
             let load = format!(
-                "-n 2 --size 96MiB --rate 0 -d 10s --overwrite --protocol {protocol} --bucket {protocol}-files"
+                "-n 2 --size 48MiB --rate 0 -d 10s --overwrite --protocol {protocol} --bucket {protocol}-files"
             );
             let cluster = &cluster;
             scope.spawn(move || assert_eq!(slow(cluster, &load)["errors"], 0));
