@@ -393,6 +393,8 @@ fn deleting_part_of_a_full_disk_frees_its_space_and_writes_resume() {
         }
         wait_a_minute(&mut world);
         assert_eq!(code(world.put(block(2, 0), &data)), ErrorCode::DiskFull);
+        // The reserve takes no space on this simulated mount, so releasing it makes no room for a large flush.
+        ozone_kvstore::Store::flush(&world.indexes[0]).unwrap();
         let full = segment_bytes(&world);
         let deletes: Vec<_> = (0..count).step_by(every).map(|local| world.delete_later(1, local, 1, 1)).collect();
         wait_a_minute(&mut world);

@@ -234,7 +234,12 @@ pub(crate) fn rewrite(
     doomed: &mut Vec<Doomed>,
 ) -> Result<(), Error> {
     let (replica, number) = (&candidate.replica, candidate.number);
-    volume.make_room(shared.clock.boot(), candidate.segment.row.live)?;
+    let (now, live) = (shared.clock.boot(), candidate.segment.row.live);
+    if volume.make_room(now, live).is_err() {
+        // Unflushed index rows count against the room, and nothing else flushes them while writes are refused.
+        volume.flush_index(now)?;
+        volume.make_room(now, live)?;
+    }
     let failed = |error: std::io::Error| volume.write_error("rewrite a segment", &error);
     let file = volume.files.get(replica, number, false).map_err(failed)?;
     let expected = Expected { container: replica.id, segment: number, paged: false };
