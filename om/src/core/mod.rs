@@ -21,6 +21,7 @@ pub(crate) mod delegation;
 mod directories;
 mod event;
 pub(crate) mod file;
+mod frees;
 mod gaps;
 mod grant;
 mod history;

@@ -1,0 +1,67 @@
+//! Which commands may use the disk space that is kept back for a full disk.
+
+use super::command::{Command, TokenChange};
+
+impl Command {
+    /// Whether it makes the namespace smaller, or what does rests on it.
+    pub const fn frees(&self) -> bool {
+        match self {
+            Self::DeleteVolume { .. }
+            | Self::DeleteBucket { .. }
+            | Self::PutSetting { document: None, .. }
+            | Self::ReleaseGrant { .. }
+            | Self::ExpireGrants { .. }
+            | Self::DeleteKey(_)
+            | Self::DeleteKeys { .. }
+            | Self::AbortUpload { .. }
+            | Self::RevokeSecret { .. }
+            | Self::Token(TokenChange::Cancel(_))
+            | Self::PutPolicy { document: None, .. }
+            | Self::Purged { .. }
+            | Self::Checkpoint { .. }
+            | Self::AcceptRollback { .. }
+            | Self::DeferDeletes { .. }
+            | Self::Expire { .. }
+            | Self::EventsTold { .. }
+            | Self::RepairTimes(_)
+            | Self::DeletePath { .. }
+            | Self::RecoverLease { .. }
+            | Self::ExpireLeases { .. }
+            | Self::DeleteSnapshot { .. }
+            | Self::ReclaimSnapshot { .. }
+            | Self::ReclaimDirectory { .. }
+            | Self::ReclaimParts { .. } => true,
+            Self::CreateVolume { .. }
+            | Self::CreateBucket(_)
+            | Self::UpdateVolume { .. }
+            | Self::UpdateBucket { .. }
+            | Self::PutSetting { document: Some(_), .. }
+            | Self::AcquireGrant(_)
+            | Self::RenewGrant { .. }
+            | Self::RecordEpoch { .. }
+            | Self::CommitKey(_)
+            | Self::InitiateUpload(_)
+            | Self::CommitPart(_)
+            | Self::CompleteUpload(_)
+            | Self::GetSecret { .. }
+            | Self::CreateAccessKey { .. }
+            | Self::Token(TokenChange::Issue { .. } | TokenChange::Renew(_))
+            | Self::PutPolicy { document: Some(_), .. }
+            | Self::ChangeIdentity { .. }
+            | Self::ChangeTenantUser { .. }
+            | Self::CreateDirectory { .. }
+            | Self::UpdateDirectory(_)
+            | Self::Rename(_)
+            | Self::CreateSnapshot { .. }
+            | Self::RenameSnapshot { .. }
+            | Self::SetMeta(_)
+            | Self::SetAttributes(_)
+            | Self::OpenFile(_)
+            | Self::SyncFile(_)
+            | Self::ResumeFile { .. }
+            | Self::RenewLease { .. }
+            | Self::ChangeAcl { .. }
+            | Self::AddShard => false,
+        }
+    }
+}
