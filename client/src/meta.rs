@@ -65,7 +65,10 @@ impl Client {
     }
 
     async fn om_once(&self, ctx: &CallContext, request: &mut OmRequest) -> Result<om_response::Op, Error> {
-        request.shard_map_version = self.shard_map_version(ctx).await?;
+        // Fetching the shard map needs a quorum, and a member must be able to describe a group that has none.
+        if !matches!(request.op, Some(om_request::Op::Group(_))) {
+            request.shard_map_version = self.shard_map_version(ctx).await?;
+        }
         let outcome = self.send(ctx, request).await;
         if outcome.as_ref().is_err_and(|error| error.code == ErrorCode::ShardMoved) {
             self.inner.shard_map.store(0, Ordering::Relaxed);

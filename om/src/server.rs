@@ -246,7 +246,9 @@ pub(crate) async fn serve<L: Log>(
     tasks.spawn(lifecycle::run_loop(om.clone(), shutdown.clone()));
     tasks.spawn(time::run_loop(om.clone(), shutdown.clone()));
     let cluster = om.cluster;
-    let status = status_http::serve(http, ready(om), shutdown.clone());
+    let group = om.clone();
+    let warnings = Arc::new(move || group.log.problems().warnings);
+    let status = status_http::serve_with_warnings(http, ready(om), warnings, shutdown.clone());
     tasks.spawn(async move {
         if let Err(error) = status.await {
             tracing::error!(%error, "the OM's status server failed");

@@ -264,9 +264,9 @@ pub(crate) async fn serve(
     Ok((Handle { rpc_address, http_address, tasks, shutdown, close }, scm))
 }
 
-/// Problems with stored data. They do not make the SCM unready, because it is needed to repair them.
+/// Problems with the group or stored data. They do not make the SCM unready, because it is needed to repair them.
 fn warnings(scm: Arc<Scm>) -> status_http::Ready {
-    Arc::new(move || scm.replication.lock().warnings())
+    Arc::new(move || [scm.log.problems().warnings, scm.replication.lock().warnings()].concat())
 }
 
 /// Ready: leads (or follows a leader) and is out of safe mode.

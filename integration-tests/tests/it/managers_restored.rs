@@ -91,6 +91,8 @@ fn init_never_founds_a_second_group_and_one_member_can_recover_the_group() {
     let kill_all = |cluster: &mut Cluster| MEMBERS.iter().for_each(|role| drop(cluster.kill_role(role)));
     create(&cluster, "/kept");
     until_healthy(&cluster);
+    // An SCM that remembers the group would make `--init` refuse. Without one, only the members can tell.
+    cluster.kill_role("scm");
 
     // The first member loses its disk, and is initialized and started while the others are down.
     kill_all(&mut cluster);
