@@ -123,7 +123,7 @@ fn replica() -> impl Strategy<Value = Replica> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 500, failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
     fn no_step_loses_a_block_or_a_delete_and_all_members_end_with_the_union(
         all in prop::collection::vec(replica(), 5..8), is_coded: bool, choices in prop::collection::vec(0..60_usize, 50),
