@@ -133,6 +133,8 @@ pub(crate) struct BlockWriter {
     crc32c: u32,
     in_flight: FuturesUnordered<BoxFuture<'static, ChunkDone>>,
     in_flight_bytes: usize,
+    /// See [`BlockWriter::set_patient`].
+    is_patient: bool,
     ended: bool,
 }
 
@@ -156,6 +158,7 @@ impl BlockWriter {
             crc32c: 0,
             in_flight: FuturesUnordered::new(),
             in_flight_bytes: 0,
+            is_patient: false,
             ended: false,
             lease,
         })
@@ -164,6 +167,12 @@ impl BlockWriter {
     /// Bytes that the block may still take.
     pub(crate) fn room(&self) -> u64 {
         self.lease.max_length.min(self.client.inner.tuning.block_size.get()).saturating_sub(self.sent)
+    }
+
+    /// Lets a replica be as late with the following chunks as with the end of the block. A slow upload loses little by
+    /// waiting, but all open blocks of a container fail if their writers give up different replicas of it.
+    pub(crate) fn set_patient(&mut self, is_patient: bool) {
+        self.is_patient = is_patient;
     }
 
     fn step_deadline(&self) -> Instant {
@@ -183,7 +192,8 @@ impl BlockWriter {
         let chunk = WriteChunk { block: self.lease.block.get(), offset: self.sent, crcs: crcs.to_vec() };
         let request = request_of(&self.ctx, request::Op::WriteChunk(chunk));
         let deadline = self.step_deadline();
-        let late = self.client.inner.tuning.late_replica.duration();
+        let tuning = &self.client.inner.tuning;
+        let late = if self.is_patient { tuning.late_finish } else { tuning.late_replica }.duration();
         let mut answers = Vec::with_capacity(self.replicas.len());
         let mut failed = Vec::new();
         for replica in &self.replicas {

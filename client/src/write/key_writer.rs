@@ -406,6 +406,9 @@ impl KeyWriter {
                     LargeBlock::open(&self.client, &self.step(), self.replication, self.durability).await?
                 }
             };
+            if let LargeBlock::Copies(copies) = &mut block {
+                copies.set_patient(self.is_narrow);
+            }
             let pushed = block.chunk(&chunk, &crcs).await?;
             let full = block.room() < size;
             match pushed {

@@ -5,10 +5,11 @@ use ozone_client::flow::NARROW;
 use ozone_client::{KeyReader, Tuning};
 use ozone_common::ErrorCode;
 use ozone_common::checksum::windows;
-use ozone_common::config::ByteSize;
+use ozone_common::config::{ByteSize, TimeSpan};
 use ozone_proto::om::v1::{BucketAddress, BucketInfo};
 
 use crate::cluster::{Cluster, bucket, ctx, pattern, until};
+use crate::fake_datanode::{Fault, On};
 
 const MIB: usize = 1 << 20;
 const CODED: &str = "EC/rs-3-2-1024k";
@@ -91,4 +92,17 @@ async fn a_paused_reader_renews_its_lease_and_outlives_its_key() {
     cluster.om.state.lock().generation += 1;
     until("the lease is renewed although nobody polls the reader", || renewals() >= 4).await;
     assert!([first.to_vec(), read_changing_window(paused).await.unwrap()].concat() == data);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_narrow_writer_waits_for_a_late_replica() {
+    let tuning = Tuning { late_finish: TimeSpan::secs(20), ..Tuning::default() };
+    let (cluster, data) = (Cluster::start(3, tuning).await, pattern(300_000));
+    cluster.nodes[0].fault(On::Chunk, 0, Fault::Slow(1_500));
+    let mut writer = cluster.client.writer(&ctx(60_000), &bucket(0), None).unwrap();
+    writer.set_narrow(true).await.unwrap();
+    writer.write(Bytes::copy_from_slice(&data)).await.unwrap();
+    let written = writer.finish().await.unwrap();
+    cluster.check(&data, &written);
+    assert_eq!((written.blocks.len(), cluster.om.members(written.blocks[0].id).len()), (1, 3));
 }
