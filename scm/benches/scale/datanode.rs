@@ -108,7 +108,7 @@ async fn stream(world: &World, datanode: usize, holds: &mut Vec<(u32, u8)>) -> R
             }
             Some(Command::Refused(refused)) => panic!("datanode {datanode} is refused: {}", refused.reason),
             // Nothing here is to be packed.
-            Some(Command::Registered(_) | Command::FullReport(_) | Command::Pack(_)) => {}
+            Some(Command::Registered(_) | Command::FullReport(_) | Command::Pack(_) | Command::Marks(_)) => {}
             None => {
                 let now = Instant::now();
                 while copying.front().is_some_and(|(at, ..)| *at <= now) {
