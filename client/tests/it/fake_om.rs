@@ -45,6 +45,8 @@ pub struct OmState {
     pub inline: Option<Bytes>,
     pub read_token_life_ms: u64,
     pub read_renewals: usize,
+    /// As if every read lease had reached its limit.
+    pub refuses_read_leases: bool,
     pub shards: u64,
     /// Who asked to open a file.
     pub holders: Vec<String>,
@@ -66,6 +68,7 @@ impl FakeOm {
             generation: 1,
             read_token_life_ms: 60_000,
             read_renewals: 0,
+            refuses_read_leases: false,
             shards: 1,
             ..OmState::default()
         };
@@ -230,6 +233,9 @@ impl FakeOm {
             om_request::Op::RenewRead(request) => {
                 let mut state = self.state.lock();
                 state.read_renewals += 1;
+                if state.refuses_read_leases {
+                    return Err(Error::new(ErrorCode::InvalidToken, "it has expired"));
+                }
                 let locate = |leased: LocatedBlock| {
                     let container = &state.containers[&(leased.block.unwrap().id >> LOCAL_BITS)];
                     LocatedBlock {

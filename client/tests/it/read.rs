@@ -147,7 +147,8 @@ async fn fresh_locations_are_fetched_under_the_same_generation() {
     assert!(read == data);
     assert!(cluster.om.state.lock().lookups >= 1);
 
-    // Before the first byte a change may be retried, after it not.
+    // Before the first byte a change may be retried. After it, it ends a reader whose lease is over.
+    cluster.om.state.lock().refuses_read_leases = true;
     let mut unbegun = cluster.client.reader(&ctx(10_000), &BucketAddress::default(), &found, 0..3 << 20).unwrap();
     let fresh = cluster.om.found();
     let mut begun = cluster.client.reader(&ctx(10_000), &BucketAddress::default(), &fresh, 0..3 << 20).unwrap();
