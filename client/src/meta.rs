@@ -1,16 +1,21 @@
 //! The key-space manager's operations, one typed method each.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use ozone_common::checksum::crc32c;
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_proto::consensus::v1::{Group, GroupCommand};
 use ozone_proto::om::v1::{self as om, OmRequest, OmResponse, om_request, om_response};
 use prost::Message;
+use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::context::CallContext;
 use crate::retry::Backoff;
+
+/// How long a request about the OM's group looks for a member that has a leader.
+const LEADER_SEARCH_MAX: Duration = Duration::from_secs(2);
 
 impl Client {
     /// Sends one operation. Refusals that say "later" (overload, safe mode) are repeated with pauses until the deadline, and those of a stale
@@ -65,8 +70,12 @@ impl Client {
     }
 
     async fn om_once(&self, ctx: &CallContext, request: &mut OmRequest) -> Result<om_response::Op, Error> {
-        // Fetching the shard map needs a quorum, and a member must be able to describe a group that has none.
-        if !matches!(request.op, Some(om_request::Op::Group(_))) {
+        if matches!(request.op, Some(om_request::Op::Group(_))) {
+            // Fetching the shard map leads the session to a member that has a leader, and away from a removed one. If
+            // there is no quorum it fails, and any member describes the group.
+            let patience = LEADER_SEARCH_MAX.min(ctx.deadline.saturating_duration_since(Instant::now()) / 2);
+            let _found = tokio::time::timeout(patience, self.shard_map_version(ctx)).await;
+        } else {
             request.shard_map_version = self.shard_map_version(ctx).await?;
         }
         let outcome = self.send(ctx, request).await;
