@@ -24,7 +24,7 @@ use crate::render::{self, Column, JsonList, Output};
 pub enum Command {
     /// Lists containers
     List(ListArgs),
-    /// Counts containers by state, and closed ones by health, and names those worst off
+    /// Count containers by state and by health, and list the least healthy ones
     Report,
     /// Describes containers and their replicas
     Info {
