@@ -281,6 +281,10 @@ async fn blocks_are_handed_out_on_when_leaders_die_and_none_twice() {
         until("allocations go on", || async { last(&group) > then.map(|applied| applied + 10) }).await;
         group.restart(killed).await;
         until("the killed one is back", || async { (1..=3).all(|n| group.members[killed].knows(n, 1)) }).await;
+        // Until it has caught up, a member cannot rule out that it started on an older copy, and delays its vote.
+        let committed = last(&group);
+        let applied = || Some(group.members[killed].scm().log.status().applied);
+        until("the killed one has caught up", || async { applied() > committed }).await;
     }
     stop.store(true, Ordering::SeqCst);
     let (mut seen, mut longest) = (BTreeSet::new(), Duration::ZERO);

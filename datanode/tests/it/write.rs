@@ -212,7 +212,9 @@ async fn a_connection_that_breaks_leaves_a_block_that_can_be_sealed() {
 
 #[tokio::test]
 async fn open_blocks_of_a_connection_are_bounded() {
-    let node = Node::fresh().await;
+    let folder = std::sync::Arc::new(tempfile::tempdir().unwrap());
+    let config = ozone_datanode::Config { open_blocks_per_connection: 64, ..crate::node::config(folder.path(), None) };
+    let node = Node::with(config, folder).await;
     let mut opened = Vec::new();
     let error = loop {
         let id = block(1, opened.len() as u32 + 1);
@@ -222,7 +224,7 @@ async fn open_blocks_of_a_connection_are_bounded() {
         }
         assert!(opened.len() < 1000);
     };
-    assert_eq!(error.code, ErrorCode::Overloaded);
+    assert_eq!((error.code, opened.len()), (ErrorCode::Overloaded, 64));
     for id in &opened {
         node.client.abandon(*id).await.unwrap();
     }

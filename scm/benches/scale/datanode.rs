@@ -86,7 +86,9 @@ async fn stream(world: &World, datanode: usize, holds: &mut Vec<(u32, u8)>) -> R
             Some(Command::Replicate(copy)) => {
                 world.copies.fetch_add(1, Ordering::Relaxed);
                 let own = datanode_id(datanode);
+                // Only shards differ by place. A container that the load opened has copies, whatever its id.
                 let place = copy.members.iter().position(|member| member[..] == own.as_bytes()[..]);
+                let place = place.filter(|_| !copy.scheme.is_empty());
                 copying.push_back((
                     Instant::now() + world.copy_time,
                     copy.container,
