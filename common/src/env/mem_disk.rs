@@ -91,6 +91,8 @@ type FileRef = Arc<Mutex<FileState>>;
 struct Names {
     current: BTreeMap<PathBuf, FileRef>,
     durable: BTreeMap<PathBuf, FileRef>,
+    /// Every path at which `current` and `durable` may differ, so that a directory sync need not visit all files.
+    unsynced: std::collections::BTreeSet<PathBuf>,
     folders: std::collections::BTreeSet<PathBuf>,
     /// Folders that are file systems of their own, with the bytes that they have.
     mounts: BTreeMap<PathBuf, u64>,
@@ -312,7 +314,10 @@ impl Disk for MemDisk {
         let file = match names.current.get(path) {
             Some(file) => file.clone(),
             None if create && names.lacks_folder_of(path) => return Err(io::ErrorKind::NotFound.into()),
-            None if create => names.current.entry(path.to_path_buf()).or_default().clone(),
+            None if create => {
+                names.unsynced.insert(path.to_path_buf());
+                names.current.entry(path.to_path_buf()).or_default().clone()
+            }
             None => return Err(io::ErrorKind::NotFound.into()),
         };
         Ok(Arc::new(MemFile { state: file, faults: self.faults.clone(), direct: false }))
@@ -330,6 +335,7 @@ impl Disk for MemDisk {
         let mut names = self.names.lock();
         if let Some(file) = names.current.remove(from) {
             names.current.insert(to.to_path_buf(), file);
+            names.unsynced.extend([from.to_path_buf(), to.to_path_buf()]);
             return Ok(());
         }
         if !names.folders.contains(from) {
@@ -341,19 +347,24 @@ impl Disk for MemDisk {
         for map in [&mut names.current, &mut names.durable] {
             *map = std::mem::take(map).into_iter().map(|(path, file)| (moved(&path).unwrap_or(path), file)).collect();
         }
-        names.folders =
-            std::mem::take(&mut names.folders).into_iter().map(|path| moved(&path).unwrap_or(path)).collect();
+        for set in [&mut names.folders, &mut names.unsynced] {
+            *set = std::mem::take(set).into_iter().map(|path| moved(&path).unwrap_or(path)).collect();
+        }
         Ok(())
     }
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut names = self.names.lock();
         let file = names.current.get(from).cloned().ok_or(io::ErrorKind::NotFound)?;
         names.current.insert(to.to_path_buf(), file);
+        names.unsynced.insert(to.to_path_buf());
         Ok(())
     }
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         Faults::take(&self.faults.effects_left)?;
-        let file = self.names.lock().current.remove(path).ok_or(io::ErrorKind::NotFound)?;
+        let mut names = self.names.lock();
+        let file = names.current.remove(path).ok_or(io::ErrorKind::NotFound)?;
+        names.unsynced.insert(path.to_path_buf());
+        drop(names);
         self.faults.available.fetch_add(file.lock().allocated, Ordering::SeqCst);
         Ok(())
     }
@@ -369,9 +380,11 @@ impl Disk for MemDisk {
         self.faults.change(&self.faults.syncs_left)?;
         let mut names = self.names.lock();
         let names = &mut *names;
-        names.durable.retain(|file, _| file.parent() != Some(path));
-        for (file, state) in names.current.iter().filter(|(file, _)| file.parent() == Some(path)) {
-            names.durable.insert(file.clone(), state.clone());
+        for file in names.unsynced.extract_if(.., |file| file.parent() == Some(path)) {
+            match names.current.get(&file) {
+                Some(state) => names.durable.insert(file, state.clone()),
+                None => names.durable.remove(&file),
+            };
         }
         Ok(())
     }
