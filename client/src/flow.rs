@@ -1,4 +1,4 @@
-//! Matches the buffers of a transfer to the speed of its client (docs/design/0012-slow-clients.md).
+//! Matches the buffers of a transfer to the speed of its client (docs/internals/decisions/0012-slow-clients.md).
 //!
 //! ```text
 //!            the client is slow or has stalled

@@ -1,4 +1,4 @@
-//! Hadoop's delegation tokens in the forms that its clients read; docs/formats/delegation-token.md has the bytes.
+//! Hadoop's delegation tokens in the forms that its clients read; docs/internals/formats/delegation-token.md has the bytes.
 //!
 //! A token is an [`Identifier`], which anybody may see, and a password. Which tokens are valid is known to the key-space manager only.
 
@@ -204,7 +204,7 @@ mod tests {
         assert_eq!(tokens[0].kind, HDFS_KIND);
         assert_eq!(tokens[0].identifier, identifier.encode());
         assert_eq!(Identifier::decode(&tokens[0].identifier).unwrap(), identifier);
-        let doc = include_str!("../../docs/formats/delegation-token.md");
+        let doc = include_str!("../../docs/internals/formats/delegation-token.md");
         assert!(doc.contains(&hex::encode(identifier.encode())));
         assert!(doc.contains(&tokens[0].to_url_string()));
     }

@@ -1,7 +1,7 @@
 //! Replicated log: execute on the leader, log effects, apply rows, snapshot.
 //!
 //! A role gives an [`executor::Executor`] and opens a [`group::Group`]; `core` is the protocol without I/O, `log_store` the log on disk,
-//! `group` what drives both. docs/consensus.md tells the whole.
+//! `group` what drives both. docs/internals/consensus.md tells the whole.
 
 mod call;
 pub mod core;

@@ -1,7 +1,7 @@
 //! Container storage: packed segments, block index, group commit, the block transport's server.
 //!
 //! `service` takes the requests of clients (tokens, order, credit) to the `store`, which keeps replicas on the disk volumes;
-//! `report` tells the SCM what is here and carries out what it orders. docs/containers.md tells a container's life.
+//! `report` tells the SCM what is here and carries out what it orders. docs/internals/containers.md tells a container's life.
 
 mod block;
 mod config;

@@ -7,7 +7,7 @@
 //!                  e e      f    g    │   T    T     behind it the trailer: which blocks are in the group
 //! ```
 //! A block lies in the column that its number says ([`Code::column`]), one behind the other in the order of numbers, and is stored there as it was: who reads it asks one
-//! datanode. Missing bytes count as zeros, and parity is as long as the longest column. The format is told in docs/formats/packed.md.
+//! datanode. Missing bytes count as zeros, and parity is as long as the longest column. The format is told in docs/internals/formats/packed.md.
 
 use ozone_common::checksum::crc32c;
 
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
     use crate::Code;
 
-    const FORMAT: &str = include_str!("../../docs/formats/packed.md");
+    const FORMAT: &str = include_str!("../../docs/internals/formats/packed.md");
 
     fn member(local: u32, length: u32) -> Member {
         Member { local, epoch: 3, length, crc32c: local ^ length }

@@ -6,7 +6,7 @@
 //!  stripe 1         D    E       │   P    P     of a block that ends within E: parity is as long as the first cell
 //!  behind it        T    T    T  │   T    T     the trailer, the same on all
 //! ```
-//! Cells are as Ozone and HDFS have them. The trailer is ours (docs/formats/shard.md): with it datanodes rebuild a shard without asking how long
+//! Cells are as Ozone and HDFS have them. The trailer is ours (docs/internals/formats/shard.md): with it datanodes rebuild a shard without asking how long
 //! the block was, and see whether what they made is what was lost.
 
 use ozone_common::checksum::crc32c;
@@ -116,7 +116,7 @@ mod tests {
 
     use super::*;
 
-    const FORMAT: &str = include_str!("../../docs/formats/shard.md");
+    const FORMAT: &str = include_str!("../../docs/internals/formats/shard.md");
 
     fn schemes() -> impl Strategy<Value = Scheme> {
         proptest::sample::select(Scheme::all().collect::<Vec<_>>())

@@ -9,7 +9,7 @@
 //! ```
 //! Sources: IAM User Guide, "Policy evaluation logic" and "IAM JSON policy elements"; S3 User Guide, "How Amazon S3 authorizes a request", "Access control list (ACL)
 //! overview", "Blocking public access", "Controlling ownership of objects". Every user of the cluster is an account of its own there.
-//! Why it is as it is: docs/design/0007-s3-access.md.
+//! Why it is as it is: docs/internals/decisions/0007-s3-access.md.
 
 mod acl;
 mod action;

@@ -2,7 +2,7 @@
 //!
 //! A change goes `service` (decode, authorise) → `prepare` (settle names, identity, blocks) → the replicated log, where `core` decides what it
 //! does to the `tables`. Reads go `service` → `core` on the applied rows after a read barrier. `background` loops free what was
-//! deleted and end grants. docs/namespace.md tells the whole.
+//! deleted and end grants. docs/internals/namespace.md tells the whole.
 
 mod background;
 mod blocks;

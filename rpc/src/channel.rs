@@ -1,7 +1,7 @@
 //! The one place where gRPC channels and servers get their settings; TLS is added here when it comes.
 //!
 //! Why these numbers: a frame size of 1 MiB on the receiving end and large windows are what takes gRPC's cost per byte
-//! close to that of plain TCP (docs/design/0003-block-transport.md); keep-alive finds a peer that stopped without
+//! close to that of plain TCP (docs/internals/decisions/0003-block-transport.md); keep-alive finds a peer that stopped without
 //! closing its sockets within 10 seconds.
 
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! The block transport: framed calls between clients and datanodes (docs/design/0003-block-transport.md), over TCP or, on one host, over a
-//! Unix socket and shared memory (docs/design/0006-local-reads.md).
+//! The block transport: framed calls between clients and datanodes (docs/internals/decisions/0003-block-transport.md), over TCP or, on one host, over a
+//! Unix socket and shared memory (docs/internals/decisions/0006-local-reads.md).
 //!
 //! ```text
 //!  callers ─frames─▶ outbox ─▶ connection task ─writev─▶ socket ─▶ connection task ─▶ DataHandler::handle

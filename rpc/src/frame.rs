@@ -1,4 +1,4 @@
-//! Frames of the block transport: a fixed prefix, a protobuf header, raw payload (docs/formats/data-frame.md).
+//! Frames of the block transport: a fixed prefix, a protobuf header, raw payload (docs/internals/formats/data-frame.md).
 //!
 //! The prefix's checksum covers prefix and header; the payload is covered by the window checksums that the header
 //! carries. Lengths are bounded before anything is allocated, so junk costs nothing but its connection.
@@ -256,11 +256,11 @@ mod tests {
         Ok((prefix, header))
     }
 
-    /// The example of docs/formats/data-frame.md; a change of it is a change of the wire format.
+    /// The example of docs/internals/formats/data-frame.md; a change of it is a change of the wire format.
     #[test]
     fn golden_frame_is_the_documented_one() {
         let bytes = encode_head(Kind::Request, true, 7, &sample(), 5).unwrap();
-        let document = include_str!("../../docs/formats/data-frame.md");
+        let document = include_str!("../../docs/internals/formats/data-frame.md");
         let documented: String = document
             .lines()
             .skip_while(|line| !line.starts_with("```hex"))

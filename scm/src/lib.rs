@@ -6,7 +6,7 @@
 //!  OM, admins ──calls──▶ service/calls ─▶ plan/placement ─▶ core commands ─▶ log ─▶ answer
 //! ```
 //! What is decided (containers, members, epochs, block ids, deletes) is replicated state in `tables/`, changed by `core/` only. What
-//! is observed (health, replicas, free space) is rebuilt from reports after every start. docs/containers.md tells the whole life of a container.
+//! is observed (health, replicas, free space) is rebuilt from reports after every start. docs/internals/containers.md tells the whole life of a container.
 
 pub mod bulk;
 pub mod config;

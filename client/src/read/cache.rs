@@ -1,5 +1,5 @@
 //! Bytes that are read again and again, kept at the reader: footers, hot columns, small tables, jars. Datanodes read large blocks past the page
-//! cache, so nobody else keeps them (docs/design/0010-read-cache.md).
+//! cache, so nobody else keeps them (docs/internals/decisions/0010-read-cache.md).
 //!
 //! Invariants:
 //! - Nothing goes stale: a committed block never changes. Who may read it, and whether it is still a key's, is the OM's to say before.

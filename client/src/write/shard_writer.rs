@@ -9,7 +9,7 @@
 //! A block is committed with all its shards or not at all; so none starts its life with less to lose than the code promises.
 //!
 //! While too few datanodes are up for shards, the block is written as `p + 1` full copies under the same rule
-//! (docs/design/0011-degraded-writes.md). Each `Shard` is then a copy.
+//! (docs/internals/decisions/0011-degraded-writes.md). Each `Shard` is then a copy.
 //!
 //! Memory: parity of one stripe, and what is on its way: each datanode's window at most.
 

@@ -1,4 +1,4 @@
-//! The body of a data entry: the row changes of a batch of commands with their fence. docs/formats/raft-log.md.
+//! The body of a data entry: the row changes of a batch of commands with their fence. docs/internals/formats/raft-log.md.
 //!
 //! Tables go by name, once per entry, so that an entry reads the same in every version; numbers are varints. The digest chains over
 //! these bytes: equal digests at equal places mean equal rows from there back to the beginning.
@@ -203,8 +203,8 @@ mod tests {
         let error = decode(&bytes, &TABLES[..1]).unwrap_err();
         assert!(error.contains("`retry`"), "{error}");
         let hex = bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(" ");
-        let doc = include_str!("../../../docs/formats/raft-log.md");
-        assert!(doc.contains(&hex), "docs/formats/raft-log.md should show\n{hex}");
+        let doc = include_str!("../../../docs/internals/formats/raft-log.md");
+        assert!(doc.contains(&hex), "docs/internals/formats/raft-log.md should show\n{hex}");
         assert_ne!(digest_after(0, &bytes), digest_after(1, &bytes));
     }
 }

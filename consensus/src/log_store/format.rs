@@ -1,4 +1,4 @@
-//! The bytes of a log's files: docs/formats/raft-log.md. Pure; numbers are big-endian.
+//! The bytes of a log's files: docs/internals/formats/raft-log.md. Pure; numbers are big-endian.
 //!
 //! A file is a [`Header`] and frames. A frame is what one append wrote and one fdatasync made durable: a frame header, records, and a
 //! closing byte. Frames are numbered without gaps through all files, so that a missing or damaged one is noticed as soon as a later one is there.
@@ -267,10 +267,10 @@ mod tests {
             .join("\n")
     }
 
-    /// The examples of docs/formats/raft-log.md are what this code writes.
+    /// The examples of docs/internals/formats/raft-log.md are what this code writes.
     #[test]
     fn the_documented_examples_are_true() {
-        let doc = include_str!("../../../docs/formats/raft-log.md");
+        let doc = include_str!("../../../docs/internals/formats/raft-log.md");
         let header = header();
         assert_eq!(Header::decode(&header.encode()).unwrap(), header);
         let mut frame = hard_state_record(header.hard_state, header.salt);
@@ -285,7 +285,7 @@ mod tests {
         let frame = [&frame_header.encode(header.salt)[..], &frame].concat();
         assert_eq!(FrameHeader::decode(&frame, header.salt), Some(frame_header));
         for example in [hex(&header.encode()), hex(&frame)] {
-            assert!(doc.contains(&example), "docs/formats/raft-log.md should show\n{example}");
+            assert!(doc.contains(&example), "docs/internals/formats/raft-log.md should show\n{example}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! Records: what a segment file is made of. Pure; docs/formats/segment.md is the description, its example is checked here.
+//! Records: what a segment file is made of. Pure; docs/internals/formats/segment.md is the description, its example is checked here.
 //!
 //! Every record says itself what it is, where it lies and which segment it belongs to, under a CRC32C of its own; so a scan from any
 //! record on finds the rest, and bytes that were written to a wrong place or left by another file are never taken for data.
@@ -384,7 +384,7 @@ mod tests {
 
     #[test]
     fn the_documented_example() {
-        let text = include_str!("../../../docs/formats/segment.md");
+        let text = include_str!("../../../docs/internals/formats/segment.md");
         let hex: String = text
             .split("```hex\n")
             .nth(1)

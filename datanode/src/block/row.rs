@@ -1,4 +1,4 @@
-//! Rows of the index: where blocks lie. Pure; docs/formats/segment.md lists them.
+//! Rows of the index: where blocks lie. Pure; docs/internals/formats/segment.md lists them.
 //!
 //! Keys are big-endian, so that a container's rows are neighbours and a range of blocks is a scan. Values are little-endian and
 //! positional, since a lookup is on the path of every small read.

@@ -1,5 +1,5 @@
 //! Packs the small blocks of a closed container into another, which is open for that alone: each block onto the member that its number says, and for many together
-//! their parity onto others (docs/formats/packed.md).
+//! their parity onto others (docs/internals/formats/packed.md).
 //!
 //! To those members this is a writer like any other. What comes to an end in the middle is no harm: the SCM gives that container up.
 //!

@@ -1,4 +1,4 @@
-//! A member's part of a packed container made of what others have: small blocks out of columns and parity, or parity anew (docs/formats/packed.md).
+//! A member's part of a packed container made of what others have: small blocks out of columns and parity, or parity anew (docs/internals/formats/packed.md).
 
 use std::ops::Range;
 

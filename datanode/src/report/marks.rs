@@ -1,4 +1,4 @@
-//! The latest state of the managers that this datanode has seen, stored in the file `MARKS` (docs/rollback.md).
+//! The latest state of the managers that this datanode has seen, stored in the file `MARKS` (docs/operations/rollback.md).
 //!
 //! ```text
 //! ozone-marks 1

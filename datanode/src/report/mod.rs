@@ -1,4 +1,4 @@
-//! What this datanode tells the SCM, and what the SCM orders: one heartbeat stream per SCM member (docs/containers.md).
+//! What this datanode tells the SCM, and what the SCM orders: one heartbeat stream per SCM member (docs/internals/containers.md).
 //!
 //! ```text
 //!  Store::take_changes ──▶ Hub ──▶ pending of each stream ──▶ report ──▶ SCM

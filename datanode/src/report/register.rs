@@ -7,7 +7,7 @@ use ozone_common::peer::{ClusterSecret, PeerRole, ProofClaims};
 use ozone_proto::common::v1::NodeAddress;
 use ozone_proto::scm::v1::Register;
 
-/// What the proof is bound to (docs/containers.md).
+/// What the proof is bound to (docs/internals/containers.md).
 const SERVICE: &str = "scm.Heartbeats";
 
 /// One run of this process as the SCM knows it.

@@ -1,4 +1,4 @@
-//! Commands that advance the OM's timeline and accept a rollback (docs/rollback.md).
+//! Commands that advance the OM's timeline and accept a rollback (docs/operations/rollback.md).
 
 use ozone_consensus::timeline::Mark;
 use ozone_proto::om::v1::om_response::Op;

@@ -2,7 +2,7 @@
 //!
 //! Keys are big-endian, so that iteration over a prefix is the order of a listing. Values are Protocol Buffers messages whose
 //! tags are never reused and whose defaults take no bytes; nothing that the key says is said again in the value.
-//! docs/formats/om-rows.md describes every row; its examples are checked by the tests here.
+//! docs/internals/formats/om-rows.md describes every row; its examples are checked by the tests here.
 
 pub mod acl;
 pub mod bucket;
@@ -136,9 +136,9 @@ pub(crate) mod test_support {
     pub(crate) fn check_example<M: Message + Default + PartialEq + std::fmt::Debug>(row: &M, name: &str) {
         let bytes = row.encode_to_vec();
         assert_eq!(&M::decode(Bytes::from(bytes.clone())).unwrap(), row);
-        let doc = include_str!("../../../docs/formats/om-rows.md");
+        let doc = include_str!("../../../docs/internals/formats/om-rows.md");
         let want = format!("<!-- {name} -->\n`{}`", hex(&bytes));
-        assert!(doc.contains(&want), "docs/formats/om-rows.md should show\n{want}");
+        assert!(doc.contains(&want), "docs/internals/formats/om-rows.md should show\n{want}");
     }
 
     pub(crate) fn hex(bytes: &[u8]) -> String {

@@ -1,4 +1,4 @@
-//! Frames: 64 KiB of an object's bytes each, sealed by AES-256-GCM (docs/formats/encrypted-object.md).
+//! Frames: 64 KiB of an object's bytes each, sealed by AES-256-GCM (docs/internals/formats/encrypted-object.md).
 //!
 //! A frame opens only as the one that it is: its number, and whether it is the last, are its nonce, and the key is that of one object or part. So none can be left
 //! out, moved, or taken from elsewhere.
@@ -159,10 +159,10 @@ pub mod tests {
         assert!(!open(key(1), 1, false, &[]) && !open(key(1), 1, false, &frames[1][1..]));
     }
 
-    /// The example of docs/formats/encrypted-object.md: what is written today is read for ever.
+    /// The example of docs/internals/formats/encrypted-object.md: what is written today is read for ever.
     #[test]
     fn example() {
-        let text = include_str!("../../../docs/formats/encrypted-object.md");
+        let text = include_str!("../../../docs/internals/formats/encrypted-object.md");
         let example = |name: &str| {
             let (_, rest) = text.split_once(&format!("<!-- {name} -->\n`")).expect("the example is there");
             hex::decode(rest.split_once('`').expect("it ends").0.replace(' ', "")).expect("hexadecimal digits")

@@ -1,4 +1,4 @@
-//! Objects that are stored encrypted (S3 User Guide, "Protecting data with server-side encryption"; docs/design/0008-encryption.md).
+//! Objects that are stored encrypted (S3 User Guide, "Protecting data with server-side encryption"; docs/internals/decisions/0008-encryption.md).
 //!
 //! ```text
 //!   master key: the cluster's, a KMS's, or the client's

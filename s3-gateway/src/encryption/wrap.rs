@@ -1,5 +1,5 @@
 //! Data keys, and how they are kept: encrypted under a master key of 32 bytes, be it the cluster's, one of a key store, or a client's
-//! (docs/formats/encrypted-object.md).
+//! (docs/internals/formats/encrypted-object.md).
 
 use std::fmt;
 

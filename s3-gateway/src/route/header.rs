@@ -1,5 +1,5 @@
 //! The table of S3's headers. What stands in [`REFUSED`] is answered 501 by name, whatever the operation; the other parts only tell, and are
-//! there for docs/s3-compat.md, which is made of all of them.
+//! there for docs/reference/s3-compatibility.md, which is made of all of them.
 //!
 //! Source: S3 API Reference, "Common Request Headers" and "Common Response Headers", and the model of the AWS SDK for Go (S3 1.119).
 

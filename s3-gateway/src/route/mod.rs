@@ -12,7 +12,7 @@ pub(crate) use query::{Query, is_plain, percent_decode, percent_encode};
 pub(crate) use table::every_request;
 pub(crate) use table::{Op, find};
 
-/// docs/s3-compat.md has this table behind `<!-- mark -->`; `OZONE_KEEP=1` writes it there.
+/// docs/reference/s3-compatibility.md has this table behind `<!-- mark -->`; `OZONE_KEEP=1` writes it there.
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "the file is the repository's")]
 fn check_documented(mark: &str, table: &str) {
@@ -20,13 +20,16 @@ fn check_documented(mark: &str, table: &str) {
     static FILE: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
     let _turn = FILE.lock();
     let begin = format!("<!-- {mark} -->\n");
-    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/s3-compat.md");
+    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/s3-compatibility.md");
     let text = std::fs::read_to_string(&path).unwrap();
     let (before, rest) = text.split_once(begin.as_str()).unwrap();
     let (there, after) = rest.split_once("\n\n").unwrap();
     if std::env::var_os("OZONE_KEEP").is_some() {
         std::fs::write(&path, format!("{before}{begin}{table}\n\n{after}")).unwrap();
     } else {
-        assert!(there == table, "docs/s3-compat.md is behind the router: run this test with OZONE_KEEP=1");
+        assert!(
+            there == table,
+            "docs/reference/s3-compatibility.md is behind the router: run this test with OZONE_KEEP=1"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Commands that store high-water marks and accept a rollback (docs/rollback.md).
+//! Commands that store high-water marks and accept a rollback (docs/operations/rollback.md).
 
 use bytes::Bytes;
 use ozone_common::id::{DatanodeId, LOCAL_MAX};

@@ -1,4 +1,4 @@
-//! Detects that the SCM or a datanode started on older state, and fences the SCM if it did (docs/rollback.md).
+//! Detects that the SCM or a datanode started on older state, and fences the SCM if it did (docs/operations/rollback.md).
 //!
 //! The OM and the datanodes are *witnesses*: they present the latest state of the SCM that they have seen. While the
 //! SCM's rows lack something that a witness has seen, the SCM is *behind*. It then issues no ids, accepts no deletes

@@ -1,4 +1,4 @@
-//! Stored forms: one file per table. Layout and hex examples are in docs/formats/scm-tables.md.
+//! Stored forms: one file per table. Layout and hex examples are in docs/internals/formats/scm-tables.md.
 //!
 //! Values are protobuf messages of their own (not the wire's), so that a row of an older version still reads. Keys are big-endian, so that
 //! the order of bytes is the order of numbers.
@@ -55,7 +55,7 @@ mod tests {
     use super::switch::Switch;
     use super::*;
 
-    const FORMATS: &str = include_str!("../../../docs/formats/scm-tables.md");
+    const FORMATS: &str = include_str!("../../../docs/internals/formats/scm-tables.md");
 
     /// The example of the documentation under this name: a line `name: hex`.
     fn example(name: &str) -> Vec<u8> {
