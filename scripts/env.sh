@@ -1,5 +1,5 @@
 # Sourced by ./run, ./test and developers: build folders and the prebuilt RocksDB. Plain `cargo build` works without it,
-# but then compiles RocksDB from source (docs/building.md).
+# but then compiles RocksDB from source (docs/development/building.md).
 #
 # OZONE_CACHE            where builds and tools are kept between clones (default ~/.cache/ozone)
 # OZONE_ROCKSDB=source   build RocksDB from source instead of linking the prebuilt library
