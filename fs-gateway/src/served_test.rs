@@ -1,4 +1,4 @@
-//! docs/guides/hadoop.md names what is served; `OZONE_KEEP=1` writes it there.
+//! docs/reference/hdfs-compatibility.md names what is served; `OZONE_KEEP=1` writes it there.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use crate::webhdfs::OPERATIONS;
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the file is the repository's")]
 fn the_documentation_lists_what_is_served() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/guides/hadoop.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/hdfs-compatibility.md");
     let mut text = std::fs::read_to_string(&path).unwrap();
     let methods: Vec<String> = METHODS.iter().map(|method| format!("`{}`", method.name)).collect();
     let by = |method: &str| {
@@ -23,7 +23,10 @@ fn the_documentation_lists_what_is_served() {
         let (before, rest) = text.split_once(mark).unwrap();
         let (there, after) = rest.split_once("\n\n").unwrap();
         let is_kept = std::env::var_os("OZONE_KEEP").is_some();
-        assert!(is_kept || there == list, "docs/guides/hadoop.md is behind: run this test with OZONE_KEEP=1");
+        assert!(
+            is_kept || there == list,
+            "docs/reference/hdfs-compatibility.md is behind: run this test with OZONE_KEEP=1"
+        );
         text = format!("{before}{mark}{list}\n\n{after}");
     }
     if std::env::var_os("OZONE_KEEP").is_some() {
