@@ -8,6 +8,10 @@ use tokio::net::TcpStream;
 /// LIMIT: bytes of a response's head, and of an error's body.
 const TEXT_MAX: u64 = 16 << 10;
 
+/// Receive buffer of a slow download. Linux would grow it to megabytes, and on the gateway's own host thousands of such
+/// buffers exhaust `net.ipv4.tcp_mem`, so that the kernel resets connections.
+const SLOW_RECEIVE_BUFFER: usize = 128 << 10;
+
 /// Connects to `authority` (`host:port`).
 pub(super) async fn connect(authority: &str) -> Result<BufReader<TcpStream>> {
     let stream = TcpStream::connect(authority).await.with_context(|| format!("connect to {authority}"))?;
@@ -34,6 +38,12 @@ impl Exchange {
         let mut exchange = Self(connect(host).await?);
         exchange.write(head.as_bytes()).await?;
         Ok(exchange)
+    }
+
+    /// Stops the kernel from growing the connection's receive buffer.
+    pub fn limit_receive_buffer(&self) -> Result<()> {
+        rustix::net::sockopt::set_socket_recv_buffer_size(self.0.get_ref(), SLOW_RECEIVE_BUFFER)
+            .context("limit the receive buffer")
     }
 
     /// Sends bytes of the request's body.

@@ -277,6 +277,7 @@ impl Run {
         let name = if direction == Direction::Get { "source".to_owned() } else { format!("slow-{number}") };
         let opening = self.opening.acquire().await?;
         let mut transfer = in_time(Transfer::open(&self.gateway, direction, &name, self.content.clone())).await?;
+        transfer.limit_receive_buffer()?;
         in_time(transfer.advance(burst.as_usize())).await?;
         drop((opening, opened));
         // The steps of all transfers are spread over the interval, and so are their buffers' fill levels.

@@ -116,6 +116,14 @@ impl Transfer {
         Ok(Self { stream: Stream::HttpGet(exchange), rest: content })
     }
 
+    /// Limits the bytes that the kernel accepts for an HTTP download ahead of [`Transfer::advance`].
+    pub fn limit_receive_buffer(&self) -> Result<()> {
+        match &self.stream {
+            Stream::HttpGet(exchange) => exchange.limit_receive_buffer(),
+            Stream::HttpPut(_) | Stream::HdfsGet(_) | Stream::HdfsPut(_) => Ok(()),
+        }
+    }
+
     /// Moves up to `bytes` more. Downloaded bytes are verified.
     pub async fn advance(&mut self, bytes: usize) -> Result<()> {
         for expected in self.rest.split_to(bytes.min(self.rest.len())).chunks(READ_MAX) {
