@@ -27,18 +27,22 @@ enum Command {
     },
 }
 
-const CLUSTER: &str = include_str!("../../cluster/src/settings.rs");
-const CLIENT: &str = include_str!("../../client/src/config.rs");
+const CLUSTER: &str = include_str!("../../tools/dev-cluster/src/settings.rs");
+const CLIENT: &str = include_str!("../../clients/rust/src/config.rs");
 
 /// Where each section is defined and described.
 const DEFINITIONS: [Definition<'static>; 14] = [
     Definition { section: "", name: "Settings", source: CLUSTER },
     Definition { section: "cluster", name: "ClusterConfig", source: CLUSTER },
-    Definition { section: "security", name: "SecurityConfig", source: include_str!("../../common/src/config/mod.rs") },
+    Definition {
+        section: "security",
+        name: "SecurityConfig",
+        source: include_str!("../../libs/common/src/config/mod.rs"),
+    },
     Definition {
         section: "telemetry",
         name: "TelemetryConfig",
-        source: include_str!("../../common/src/telemetry/log.rs"),
+        source: include_str!("../../libs/common/src/telemetry/log.rs"),
     },
     Definition { section: "om", name: "Config", source: include_str!("../../om/src/config.rs") },
     Definition { section: "scm", name: "Config", source: include_str!("../../scm/src/config.rs") },

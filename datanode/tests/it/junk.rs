@@ -24,7 +24,8 @@ static PANICS: AtomicUsize = AtomicUsize::new(0);
 fn count_panics() {
     let before = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
-        if info.location().is_some_and(|at| at.file().contains("datanode/src/") || at.file().contains("rpc/src/")) {
+        if info.location().is_some_and(|at| at.file().contains("datanode/src/") || at.file().contains("libs/rpc/src/"))
+        {
             PANICS.fetch_add(1, Ordering::SeqCst);
         }
         before(info);

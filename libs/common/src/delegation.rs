@@ -204,7 +204,7 @@ mod tests {
         assert_eq!(tokens[0].kind, HDFS_KIND);
         assert_eq!(tokens[0].identifier, identifier.encode());
         assert_eq!(Identifier::decode(&tokens[0].identifier).unwrap(), identifier);
-        let doc = include_str!("../../docs/internals/formats/delegation-token.md");
+        let doc = include_str!("../../../docs/internals/formats/delegation-token.md");
         assert!(doc.contains(&hex::encode(identifier.encode())));
         assert!(doc.contains(&tokens[0].to_url_string()));
     }

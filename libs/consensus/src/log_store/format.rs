@@ -270,7 +270,7 @@ mod tests {
     /// The examples of docs/internals/formats/raft-log.md are what this code writes.
     #[test]
     fn the_documented_examples_are_true() {
-        let doc = include_str!("../../../docs/internals/formats/raft-log.md");
+        let doc = include_str!("../../../../docs/internals/formats/raft-log.md");
         let header = header();
         assert_eq!(Header::decode(&header.encode()).unwrap(), header);
         let mut frame = hard_state_record(header.hard_state, header.salt);

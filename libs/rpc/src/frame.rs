@@ -260,7 +260,7 @@ mod tests {
     #[test]
     fn golden_frame_is_the_documented_one() {
         let bytes = encode_head(Kind::Request, true, 7, &sample(), 5).unwrap();
-        let document = include_str!("../../docs/internals/formats/data-frame.md");
+        let document = include_str!("../../../docs/internals/formats/data-frame.md");
         let documented: String = document
             .lines()
             .skip_while(|line| !line.starts_with("```hex"))

@@ -116,7 +116,7 @@ mod tests {
 
     use super::*;
 
-    const FORMAT: &str = include_str!("../../docs/internals/formats/shard.md");
+    const FORMAT: &str = include_str!("../../../docs/internals/formats/shard.md");
 
     fn schemes() -> impl Strategy<Value = Scheme> {
         proptest::sample::select(Scheme::all().collect::<Vec<_>>())

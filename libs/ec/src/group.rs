@@ -147,7 +147,7 @@ mod tests {
     use super::*;
     use crate::Code;
 
-    const FORMAT: &str = include_str!("../../docs/internals/formats/packed.md");
+    const FORMAT: &str = include_str!("../../../docs/internals/formats/packed.md");
 
     fn member(local: u32, length: u32) -> Member {
         Member { local, epoch: 3, length, crc32c: local ^ length }

@@ -203,7 +203,7 @@ mod tests {
         let error = decode(&bytes, &TABLES[..1]).unwrap_err();
         assert!(error.contains("`retry`"), "{error}");
         let hex = bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(" ");
-        let doc = include_str!("../../../docs/internals/formats/raft-log.md");
+        let doc = include_str!("../../../../docs/internals/formats/raft-log.md");
         assert!(doc.contains(&hex), "docs/internals/formats/raft-log.md should show\n{hex}");
         assert_ne!(digest_after(0, &bytes), digest_after(1, &bytes));
     }

@@ -78,9 +78,8 @@ fn check_edges<'a>(edges: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<Strin
     let mut findings = Vec::new();
     for (from, to) in edges {
         match ALLOWED.iter().find(|(name, _)| *name == from) {
-            None => {
-                findings.push(format!("{from} is not in the table of xtask/src/tidy/edges.rs: say what it may import"))
-            }
+            None => findings
+                .push(format!("{from} is not in the table of tools/xtask/src/tidy/edges.rs: say what it may import")),
             Some((_, allowed)) if to.is_empty() || allowed.contains(&to) => {}
             Some(_) => findings.push(format!("{from} must not import {to} (ARCHITECTURE.md says who may import whom)")),
         }
