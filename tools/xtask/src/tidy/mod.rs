@@ -5,7 +5,7 @@
 
 mod edges;
 mod lexer;
-mod licences;
+mod licenses;
 mod sources;
 
 use std::path::{Path, PathBuf};
@@ -46,7 +46,7 @@ pub fn run() -> Result<Vec<String>> {
     let metadata = metadata()?;
     let root = &metadata.workspace_root;
     let mut findings = edges::check(&metadata);
-    findings.extend(licences::check(&metadata));
+    findings.extend(licenses::check(&metadata)?);
     for member in metadata.members() {
         let manifest = std::fs::read_to_string(&member.manifest_path)
             .with_context(|| format!("read {}", member.manifest_path.display()))?;
