@@ -235,7 +235,7 @@ def assert_contains(actual: Any, expected: Any, path: str) -> None:
             assert name in actual, f"{path}: `{name}` is missing"
             assert_contains(actual[name], value, f"{path} > {name}")
     elif isinstance(expected, list) and len(actual) == len(expected):
-        for index, (one, other) in enumerate(zip(actual, expected)):
+        for index, (one, other) in enumerate(zip(actual, expected, strict=True)):
             assert_contains(one, other, f"{path} > {index}")
     else:
         assert actual == expected, f"{path}: {actual!r} instead of {expected!r}"

@@ -1,0 +1,113 @@
+#!/usr/bin/env bash
+# Lints the Python, shell, Go, Java and JavaScript files, and type-checks those that are not tests.
+# Files in scripts/lint/exempt.txt are skipped. A language's tools are installed only if it has a file to check.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+config=$PWD/scripts/lint
+cache=${OZONE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/ozone}
+# shellcheck source=/dev/null
+. scripts/install.sh
+
+# Sets `files` to the files that match the patterns and are not exempt, and `sources` to those that are not tests.
+# Fails if there are none.
+select_files() {
+    local file
+    files=() sources=()
+    while IFS= read -r -d '' file; do
+        if [ ! -f "$file" ] || grep -qxF -- "$file" "$config/exempt.txt"; then
+            continue
+        fi
+        files+=("$file")
+        case $file in
+            integration-tests/* | */test/* | */tests/* | *_test.* | *.test.*) ;;
+            *) sources+=("$file") ;;
+        esac
+    done < <(git ls-files -z --cached --others --exclude-standard -- "$@")
+    [ ${#files[@]} -gt 0 ]
+}
+
+# require COMMAND PACKAGE: installs the Debian package if the command is missing.
+require() {
+    command -v "$1" >/dev/null || _ozone_packages "$2"
+}
+
+# Prints the cache directory for the tools that a file of scripts/lint pins.
+tools_directory() {
+    echo "$cache/lint-$(sha256sum "$config/$1" | cut -c1-12)"
+}
+
+lint_python() {
+    local tools
+    tools=$(tools_directory requirements.txt)
+    if [ ! -e "$tools/complete" ]; then
+        require python3 python3
+        python3 -c 'import ensurepip, venv' 2>/dev/null || _ozone_packages python3-venv
+        python3 -m venv --clear "$tools"
+        "$tools/bin/pip" install --quiet --disable-pip-version-check -r "$config/requirements.txt"
+        touch "$tools/complete"
+    fi
+    "$tools/bin/ruff" check --quiet --no-cache --config "$config/ruff.toml" "${files[@]}"
+    if [ ${#sources[@]} -gt 0 ]; then
+        "$tools/bin/mypy" --strict --follow-imports silent --no-error-summary --cache-dir "$tools/cache" "${sources[@]}"
+    fi
+}
+
+lint_shell() {
+    require shellcheck shellcheck
+    shellcheck --shell bash "${files[@]}"
+}
+
+# `go vet` includes the type check. It reads whole packages, so findings in exempt files are left out.
+lint_go() {
+    local file findings exempt
+    require go golang-go
+    for file in "${files[@]}"; do
+        findings=$(gofmt -d "$file" 2>&1) || [ -n "$findings" ]
+        if [ -z "$findings" ] && ! findings=$(cd "$(dirname "$file")" && go vet . 2>&1); then
+            exempt=$(sed -n "s|^$(dirname "$file")/\(.*\)|\1:|p" "$config/exempt.txt")
+            findings=$(grep -vF -e "${exempt:-# }" -e '# ' <<<"$findings") || [ -z "$findings" ]
+        fi
+        [ -z "$findings" ] || { printf '%s:\n%s\n' "$file" "$findings" >&2; return 1; }
+    done
+}
+
+# Java's type checker is the compiler, which the end-to-end tests run.
+lint_java() {
+    local tools
+    tools=$(tools_directory pom.xml)
+    require mvn maven
+    if [ ! -e "$tools/complete" ]; then
+        mvn -q -B -f "$config/pom.xml" dependency:copy-dependencies -DoutputDirectory="$tools"
+        touch "$tools/complete"
+    fi
+    java -cp "$tools/*" com.puppycrawl.tools.checkstyle.Main -c "$config/checkstyle.xml" "${files[@]}"
+}
+
+lint_javascript() {
+    local tools
+    tools=$(tools_directory package.json)
+    require npm npm
+    if [ ! -e "$tools/complete" ]; then
+        mkdir -p "$tools"
+        cp "$config/package.json" "$tools"
+        npm install --prefix "$tools" --silent --no-audit --no-fund
+        touch "$tools/complete"
+    fi
+    # The configuration is written beside the packages that it imports.
+    cat >"$tools/eslint.config.mjs" <<'END'
+import js from "@eslint/js";
+import globals from "globals";
+export default [js.configs.recommended, { languageOptions: { globals: { ...globals.browser, ...globals.node } } }];
+END
+    "$tools/node_modules/.bin/eslint" --max-warnings 0 --config "$tools/eslint.config.mjs" "${files[@]}"
+    if [ ${#sources[@]} -gt 0 ]; then
+        "$tools/node_modules/.bin/tsc" --noEmit --strict --allowJs --checkJs --skipLibCheck --module nodenext \
+            --typeRoots "$tools/node_modules/@types" "${sources[@]}"
+    fi
+}
+
+if select_files '*.py'; then lint_python; fi
+if select_files '*.sh'; then lint_shell; fi
+if select_files '*.go'; then lint_go; fi
+if select_files '*.java'; then lint_java; fi
+if select_files '*.js' '*.mjs' '*.cjs'; then lint_javascript; fi
