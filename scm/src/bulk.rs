@@ -1,4 +1,5 @@
-//! Fills an SCM that does not run with containers: for tests of size, where opening and closing each would take hours.
+//! Bulk-loads containers into a stopped SCM. Scale tests use this, because opening and closing each container would
+//! take hours.
 
 use std::path::Path;
 
@@ -19,13 +20,15 @@ use crate::server::{member_config, open_member, store_options};
 use crate::tables::container::{CONTAINERS, Container, key_in_index};
 use crate::tables::sequence::Sequence;
 
-/// Rows of one file: some 100 MB.
+/// Number of rows per SST file, which is about 100 MB.
 const FILE_ROWS: u64 = 1 << 20;
 
-/// Gives the SCM of `config`, whose folder is made where it is absent, settled containers with the ids from 1 to `count`.
+/// Loads containers with ids from 1 to `count` into the SCM that `config` describes, and creates its data directory if
+/// necessary. The containers must be settled, which means that they have no row in the index of active containers.
 ///
 /// # Errors
-/// An SCM that runs, has other members, or has containers; the disk's. The state is then as before.
+/// Fails if the SCM is running, has other members or already has containers, or on a disk error. The SCM's state is
+/// then unchanged.
 pub async fn fill(
     config: &Config,
     secret: &ClusterSecret,
@@ -36,26 +39,26 @@ pub async fn fill(
     config.validate()?;
     let stopped = CancellationToken::new();
     let wakeups = Default::default();
-    // It makes its folder.
+    // Opening the member creates its data directory.
     let member = open_member(config, config.rpc_bind.clone(), secret, env, wakeups, stopped.clone()).await?;
     stopped.cancel();
     member.close().await?;
     drop(member);
     let found = identity::load(env, &config.data, "SCM", secret.cluster)?;
-    let identity = found.ok_or_else(|| Error::internal("the SCM's folder has no identity"))?;
+    let identity = found.ok_or_else(|| Error::internal("the SCM's data directory has no identity file"))?;
     let group = member_config(config, config.rpc_bind.clone()).group(secret.cluster, &identity);
     bulk::load(&group, env, &store_options(config), |store, _, folder| load(store, folder, count, container))
 }
 
 fn load(store: &RocksStore, folder: &Path, count: u64, make: impl Fn(ContainerId) -> Container) -> Result<Loaded> {
     if Sequence::Container.last(store).map_err(storage)? != 0 {
-        return Err(Error::invalid("this SCM has containers already"));
+        return Err(Error::invalid("cannot bulk-load containers into an SCM that already has containers"));
     }
     let (mut digest, mut files) = (0_u64, Vec::new());
     let ids = (1..=count).filter_map(ContainerId::new);
     let mut rows = ids.map(|id| {
         let container = make(id);
-        debug_assert!(key_in_index(&container).is_none(), "only settled ones have no row in the index");
+        debug_assert!(key_in_index(&container).is_none(), "bulk-loaded containers must not need a row in the index");
         let row = container.encode();
         digest = digest.rotate_left(7) ^ u64::from(crc32c(&row));
         (id.get().to_be_bytes(), row)

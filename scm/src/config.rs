@@ -8,71 +8,78 @@ use ozone_common::{Error, Result};
 use ozone_consensus::network::{Beginning, check_address};
 use serde::{Deserialize, Serialize};
 
-/// What the balancer's threshold may be, as a part of a disk.
+/// Valid range of the balancer's threshold, as a fraction of disk capacity.
 pub const BALANCER_THRESHOLDS: RangeInclusive<f64> = 0.01..=1.0;
 
 /// Settings of the SCM.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Folder of the SCM's state: its identity, log and tables.
+    /// Data directory of the SCM. It contains the SCM's identity, Raft log and tables.
     pub data: PathBuf,
-    /// Users who may change the group.
+    /// Users who may run admin commands that change the SCM's state or the membership of its group.
     pub admins: Vec<String>,
-    /// Addresses (`rpc_bind`) of all members of the group, where there are several: how they find each other.
+    /// Addresses (`rpc_bind`) of all SCMs in the group, which they use to find each other. A single SCM needs none.
     pub members: Vec<String>,
-    /// Address for the OM, datanodes and admins (gRPC); port 0 = any free one.
+    /// gRPC listen address for the OM, datanodes and admins. Port 0 selects a free port.
     pub rpc_bind: String,
-    /// Address of metrics and health.
+    /// HTTP listen address for metrics and health checks.
     pub http_bind: String,
-    /// What an empty folder is to become.
-    #[serde(skip)] // a flag of the command
+    /// Whether an SCM with an empty data directory creates a new group or joins an existing one.
+    #[serde(skip)] // set by a command-line flag
     pub beginning: Beginning,
-    /// Whether connections are authenticated in full; without it only loopback addresses are bound.
-    #[serde(skip)] // `security.enabled`, which all roles share
+    /// Whether all connections are authenticated. If false, the SCM listens only on loopback addresses.
+    #[serde(skip)] // set from `security.enabled`, which all roles share
     pub security_enabled: bool,
-    /// Memory for the tables: block cache and write buffers together.
+    /// Total memory for the block cache and write buffers of the SCM's tables.
     pub cache: ByteSize,
-    /// Disk space kept back, so that deletes still work when the disk is full.
+    /// Disk space that is reserved so that deletes still work when the disk is full.
     pub disk_reserve: ByteSize,
-    /// How often datanodes report.
+    /// Interval between two heartbeats of a datanode.
     pub heartbeat: TimeSpan,
-    /// Silence after which nothing new is placed on a datanode.
+    /// Time without heartbeats after which a datanode is STALE and receives no new containers or blocks.
     pub stale_after: TimeSpan,
-    /// Silence after which a datanode's replicas count as lost.
+    /// Time without heartbeats after which a datanode is DEAD and its replicas count as lost.
     pub dead_after: TimeSpan,
-    /// How long a datanode that a writer reported is avoided while there are others.
+    /// How long placement avoids a datanode after a writer reported a failure on it, if enough others are available.
     pub suspect_for: TimeSpan,
-    /// Size at which a container takes no more blocks.
+    /// Size at which a container is full and accepts no more blocks.
     pub container_size: ByteSize,
-    /// Open containers per replication at least; more if there are more disks.
+    /// Minimum number of open containers for each replication setting. Clusters with many disks open more.
     pub open_containers: usize,
-    /// How long blocks handed out may stay unwritten before their container is closed. Longer than the OM's grants live.
+    /// Time after a container's last block was allocated at which the container is closed, even if some of its blocks
+    /// are still unwritten. Must be longer than the TTL of the OM's grants.
     pub spent_close_after: TimeSpan,
-    /// Free space that a datanode must have to get a container.
+    /// Minimum free space that a datanode needs to receive a new container.
     pub min_free_space: ByteSize,
-    /// After a start, how long to wait for as many datanodes as a replication has before opening containers on fewer.
+    /// How long the SCM waits after startup for enough datanodes to place all replicas. After this time, it opens
+    /// containers with fewer replicas if necessary.
     pub degraded_after: TimeSpan,
-    /// A table of where datanodes stand (`NAME /RACK [MACHINE]`, one a line); read anew when it changes.
+    /// File that maps datanodes to racks, with one `NAME /RACK [MACHINE]` entry per line. It is reloaded when it
+    /// changes.
     pub topology_table: Option<PathBuf>,
-    /// Instead of a table: a program that gets names as arguments and prints `/RACK [MACHINE]` for each.
+    /// Alternative to `topology_table`: a program that takes datanode names as arguments and prints `/RACK [MACHINE]`
+    /// for each.
     pub topology_script: Option<PathBuf>,
-    /// Whether containers are moved from datanodes that are fuller than others (until an admin says otherwise),
+    /// Whether the container balancer moves replicas from fuller to emptier datanodes. `ozone admin containerbalancer`
+    /// overrides this setting.
     pub balancer: bool,
-    /// by at least this part of their disks.
+    /// The balancer moves replicas off a datanode whose disk utilization exceeds the cluster's mean by this fraction
+    /// (0.01 to 1).
     pub balancer_threshold: f64,
-    /// How long closed containers with small keys of erasure-coded buckets rest before these are packed: whole copies until then, as many
-    /// bytes as other keys of the bucket afterwards.
+    /// Delay before a closed container with small keys of erasure-coded buckets is packed. Until then the keys are
+    /// stored as full replicas. Afterwards they have the same storage overhead as the bucket's other keys.
     pub pack_after: TimeSpan,
-    /// How often containers are looked at, whether they have the copies that they should: those that changed, and of many the next ten thousand.
+    /// Interval between two runs of the replication manager. Each run checks the replicas of the containers that
+    /// changed, and of the next 10,000 containers in rotation.
     pub replication_interval: TimeSpan,
-    /// Copies of containers that may be on their way at a time, in all,
+    /// Maximum number of concurrent replication tasks in the cluster.
     pub copies: usize,
-    /// and between one rack and the others.
+    /// Maximum number of concurrent replication tasks between one rack and the other racks.
     pub rack_copies: usize,
-    /// Datanodes that must be registered before safe mode ends.
+    /// Minimum number of registered datanodes for the SCM to leave safe mode.
     pub safemode_min_datanodes: usize,
-    /// Part of the containers that must have a replica reported before safe mode ends.
+    /// Fraction of the containers (0 to 1) that must have a reported replica for the SCM to leave safe mode.
     pub safemode_container_threshold: f64,
 }
 
@@ -112,29 +119,32 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Checks settings against each other.
+    /// Validates the settings and their combinations.
     ///
     /// # Errors
-    /// One line that names the setting.
+    /// `InvalidArgument` with a one-line message that names the invalid setting.
     pub fn validate(&self) -> Result<()> {
         check_address("scm.rpc_bind", &self.rpc_bind, &self.members)?;
         let check = |holds: bool, text: &str| if holds { Ok(()) } else { Err(Error::invalid(format!("scm: {text}"))) };
-        check(self.heartbeat.as_millis() > 0, "heartbeat must be more than 0")?;
+        check(self.heartbeat.as_millis() > 0, "heartbeat must be greater than 0")?;
         check(
             self.stale_after.as_millis() >= 3 * self.heartbeat.as_millis(),
-            "stale_after must be at least 3 heartbeats",
+            "stale_after must be at least 3 times the heartbeat interval",
         )?;
         check(self.dead_after > self.stale_after, "dead_after must be longer than stale_after")?;
         check(self.container_size.get() >= 1 << 20, "container_size must be at least 1MiB")?;
-        check(self.replication_interval.as_millis() > 0, "replication_interval must be more than 0")?;
+        check(self.replication_interval.as_millis() > 0, "replication_interval must be greater than 0")?;
         check(self.copies.min(self.rack_copies) > 0, "copies and rack_copies must be at least 1")?;
-        check((1..=64).contains(&self.open_containers), "open_containers must be 1 to 64")?;
-        check(BALANCER_THRESHOLDS.contains(&self.balancer_threshold), "balancer_threshold must be 0.01 to 1")?;
+        check((1..=64).contains(&self.open_containers), "open_containers must be between 1 and 64")?;
+        check(BALANCER_THRESHOLDS.contains(&self.balancer_threshold), "balancer_threshold must be between 0.01 and 1")?;
         check(
             self.topology_table.is_none() || self.topology_script.is_none(),
-            "topology_table and topology_script exclude each other",
+            "topology_table and topology_script cannot both be set",
         )?;
-        check((0.0..=1.0).contains(&self.safemode_container_threshold), "safemode_container_threshold must be 0 to 1")?;
+        check(
+            (0.0..=1.0).contains(&self.safemode_container_threshold),
+            "safemode_container_threshold must be between 0 and 1",
+        )?;
         check(self.cache.get() >= 4 << 20, "cache must be at least 4MiB")
     }
 }

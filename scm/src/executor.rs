@@ -1,4 +1,4 @@
-//! The core behind consensus: typed outcomes become encoded answers.
+//! Connects the SCM's core to the consensus layer, and encodes the core's typed replies as responses.
 
 use bytes::Bytes;
 use ozone_consensus::executor::{Effects, Executor, Stamp};
@@ -19,7 +19,8 @@ impl Executor for ScmExecutor {
     type Command = Command;
     type Hint = Hint;
 
-    /// All but what new data needs: nodes register, containers close, and blocks are deleted.
+    /// Allows every command except an allocation to use the disk reserve. On a full disk, datanodes can therefore still
+    /// register, containers can close, and blocks can be deleted.
     fn frees(command: &Command) -> bool {
         !matches!(command, Command::AllocateBlocks(_))
     }
@@ -54,7 +55,7 @@ fn block_range(range: AllocatedRange) -> BlockRange {
     }
 }
 
-/// A node's address as clients need it.
+/// Returns the address at which clients reach a datanode.
 pub(crate) fn address(node: &Node) -> NodeAddress {
     NodeAddress {
         datanode: Bytes::copy_from_slice(node.id.as_bytes()),
@@ -63,7 +64,7 @@ pub(crate) fn address(node: &Node) -> NodeAddress {
     }
 }
 
-/// A container's record in its wire form, without what was observed.
+/// Converts a container's record to its wire form. The fields that come from datanode reports are left empty.
 pub(crate) fn container_info(container: &Container, members: &[Node]) -> ContainerInfo {
     ContainerInfo {
         id: container.id.get(),

@@ -1,4 +1,5 @@
-//! Three members on their own logs, over real connections, with datanodes that report to all of them; leaders are killed.
+//! Failover tests for a group of three SCMs with real Raft logs and connections. Fake datanodes report to all members
+//! while the tests kill leaders.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -27,7 +28,7 @@ use crate::tables::container::{self, Container, ContainerState};
 use crate::tables::{deleted_block, node};
 use crate::test_support::{Caller, DEADLINE, config, empty_report, open, registration, secret, until};
 
-/// A member on a runtime of its own, so that it can end as a killed process does.
+/// An SCM on its own runtime, so that a test can stop it as abruptly as a killed process.
 struct Member {
     runtime: Option<Runtime>,
     scm: Weak<Scm>,
@@ -43,7 +44,7 @@ impl Member {
             rpc_bind: bind.to_owned(),
             members,
             beginning,
-            // Only what a new leader knows already can make it go on in time.
+            // With this delay, a new leader resumes allocation in time only if it tracked the datanodes as a follower.
             degraded_after: TimeSpan::secs(3),
             ..config()
         };
@@ -56,7 +57,8 @@ impl Member {
                         tokio::spawn(handle.join());
                         return (address, Arc::downgrade(&scm));
                     }
-                    // The killed one's threads may still hold its port or folder, which a process's end would have freed.
+                    // Threads of the killed member may still hold its port or directory, which a real process exit
+                    // would have released.
                     Err(_) if Instant::now() < deadline => tokio::time::sleep(Duration::from_millis(10)).await,
                     Err(error) => panic!("{error}"),
                 }
@@ -67,17 +69,17 @@ impl Member {
     }
 
     fn scm(&self) -> Arc<Scm> {
-        self.scm.upgrade().expect("it runs")
+        self.scm.upgrade().expect("the member is running")
     }
 
     fn leads(&self) -> bool {
         self.scm.upgrade().is_some_and(|scm| scm.log.status().leader)
     }
 
-    /// Ends it in the middle of everything.
+    /// Stops the member abruptly, without a clean shutdown.
     async fn kill(&mut self) {
         self.runtime.take().unwrap().shutdown_background();
-        until("it is gone", || async { self.scm.strong_count() == 0 }).await;
+        until("the member has stopped", || async { self.scm.strong_count() == 0 }).await;
     }
 
     fn containers(&self) -> Vec<Container> {
@@ -86,7 +88,7 @@ impl Member {
         container::scan(&*store, 0).unwrap().map(Result::unwrap).collect()
     }
 
-    /// Whether it has that run of a datanode registered, and hears from it.
+    /// Returns whether this member has the record of, and an open stream from, the given incarnation of datanode `n`.
     fn knows(&self, n: u8, incarnation: u8) -> bool {
         let (scm, id) = (self.scm(), DatanodeId::from_bytes([n; 16]));
         let recorded =
@@ -119,7 +121,7 @@ impl Group {
             let beginning = if members.is_empty() { Beginning::Alone } else { Beginning::Join };
             members.push(Member::start(&folder.path().join(name), "127.0.0.1:0", known, beginning).await);
             let all_vote = || async { members.iter().all(|member| member.scm().log.status().voter) };
-            until("it votes", all_vote).await;
+            until("all members are voters", all_vote).await;
         }
         let addresses = members.iter().map(|member| member.address.to_string()).collect();
         Self { members, addresses, _folder: folder }
@@ -136,13 +138,13 @@ impl Group {
     async fn datanodes(&self) -> Vec<Datanode> {
         let nodes = (1..=3).map(|n| self.datanode(n, 1)).collect();
         let all = || async { self.members.iter().all(|member| (1..=3).all(|n| member.knows(n, 1))) };
-        until("every member knows every datanode", all).await;
+        until("every datanode is connected to every member", all).await;
         nodes
     }
 
-    /// Kills the leader; gives its place.
+    /// Kills the leader and returns its index.
     async fn kill_leader(&mut self) -> usize {
-        let leader = self.members.iter().position(Member::leads).expect("one leads");
+        let leader = self.members.iter().position(Member::leads).expect("the group has a leader");
         self.members[leader].kill().await;
         leader
     }
@@ -158,7 +160,7 @@ impl Group {
         self.members.iter().filter(|member| member.runtime.is_some())
     }
 
-    /// Once all living members agree on every container, and all are CLOSED but those that may be open.
+    /// Waits until all running members have the same container records, and every container is OPEN or CLOSED.
     async fn until_settled(&self) {
         let settled = || async {
             let mut all = self.living().map(Member::containers);
@@ -173,14 +175,14 @@ impl Group {
 #[derive(Default)]
 struct Held {
     replicas: BTreeMap<u64, ReplicaState>,
-    /// Terms and transactions of the deletes asked for.
+    /// Term and transaction id of each delete command received.
     deletes: Vec<(u64, u64)>,
 }
 
-/// A datanode that does as told, over a stream to each member, opened again whenever it ends.
+/// A fake datanode that executes the SCM's commands. It keeps a stream to each member and reopens streams that end.
 struct Datanode {
     held: Arc<Mutex<Held>>,
-    /// Whether it carries deletes out.
+    /// Whether the datanode acknowledges delete commands.
     deletes: Arc<AtomicBool>,
     _streams: Vec<AbortOnDropHandle<()>>,
 }
@@ -253,7 +255,7 @@ async fn blocks_are_handed_out_on_when_leaders_die_and_none_twice() {
     let mut group = Group::start().await;
     let nodes = group.datanodes().await;
     let om = group.om();
-    until("blocks are handed out", || async { om.allocate(1).await.is_ok() }).await;
+    until("allocation succeeds", || async { om.allocate(1).await.is_ok() }).await;
     let stop = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> = (0..4)
         .map(|_| {
@@ -262,7 +264,7 @@ async fn blocks_are_handed_out_on_when_leaders_die_and_none_twice() {
                 let (mut blocks, mut longest) = (Vec::new(), Duration::ZERO);
                 while !stop.load(Ordering::SeqCst) {
                     let began = Instant::now();
-                    for range in om.allocate(3).await.expect("no leader's death is seen by the OM but as a pause") {
+                    for range in om.allocate(3).await.expect("a failover only delays the OM's call") {
                         blocks.extend((0..range.count).map(|n| (range.container, range.first_local + n)));
                     }
                     longest = longest.max(began.elapsed());
@@ -273,18 +275,21 @@ async fn blocks_are_handed_out_on_when_leaders_die_and_none_twice() {
         .collect();
     for _ in 0..2 {
         let killed = group.kill_leader().await;
-        until("another leads", || async { group.living().any(Member::leads) }).await;
+        until("a new leader is elected", || async { group.living().any(Member::leads) }).await;
         let last = |group: &Group| {
             group.living().find(|member| member.leads()).map(|member| member.scm().log.status().applied)
         };
         let then = last(&group);
-        until("allocations go on", || async { last(&group) > then.map(|applied| applied + 10) }).await;
+        until("allocations continue", || async { last(&group) > then.map(|applied| applied + 10) }).await;
         group.restart(killed).await;
-        until("the killed one is back", || async { (1..=3).all(|n| group.members[killed].knows(n, 1)) }).await;
-        // Until it has caught up, a member cannot rule out that it started on an older copy, and delays its vote.
+        until("the datanodes reconnect to the restarted member", || async {
+            (1..=3).all(|n| group.members[killed].knows(n, 1))
+        })
+        .await;
+        // Until it has caught up, a member cannot rule out that it started on older state, and delays its vote.
         let committed = last(&group);
         let applied = || Some(group.members[killed].scm().log.status().applied);
-        until("the killed one has caught up", || async { applied() > committed }).await;
+        until("the restarted member has caught up", || async { applied() > committed }).await;
     }
     stop.store(true, Ordering::SeqCst);
     let (mut seen, mut longest) = (BTreeSet::new(), Duration::ZERO);
@@ -292,10 +297,10 @@ async fn blocks_are_handed_out_on_when_leaders_die_and_none_twice() {
         let (blocks, pause) = writer.await.unwrap();
         longest = longest.max(pause);
         for block in blocks {
-            assert!(seen.insert(block), "{block:?} was handed out twice");
+            assert!(seen.insert(block), "{block:?} was allocated twice");
         }
     }
-    // An election takes one to two timeouts of a second; the rest is for a busy machine.
+    // An election takes one to two seconds. The rest of the limit is a margin for a loaded machine.
     assert!(longest < Duration::from_secs(4), "{longest:?}");
     let containers: BTreeSet<u64> = seen.iter().map(|(container, _)| *container).collect();
     for node in &nodes {
@@ -310,7 +315,7 @@ async fn a_new_leader_finishes_what_the_last_one_began() {
     let mut group = Group::start().await;
     let mut nodes = group.datanodes().await;
     let om = group.om();
-    until("blocks are handed out", || async { om.allocate(1).await.is_ok() }).await;
+    until("allocation succeeds", || async { om.allocate(1).await.is_ok() }).await;
     let container = om.allocate(8).await.unwrap()[0].container;
     for node in &nodes {
         node.write(container);
@@ -318,37 +323,43 @@ async fn a_new_leader_finishes_what_the_last_one_began() {
     }
     om.delete(1, container, 1, 2).await.unwrap();
     let asked = |node: &Datanode| node.held.lock().deletes.last().copied();
-    until("every node is asked", || async { nodes.iter().all(|node| asked(node).is_some()) }).await;
+    until("every datanode has received the delete", || async { nodes.iter().all(|node| asked(node).is_some()) }).await;
     let (old, _) = asked(&nodes[0]).unwrap();
 
     let admin = Caller::connect(group.addresses.clone(), Identity::User("root".into()));
     admin.set_balancer(true, Some(0.25)).await.unwrap();
     admin.set_repair(false).await.unwrap();
 
-    // A datanode restarts while nobody leads: its replica is no longer open for writes.
+    // A datanode restarts while the group has no leader, so its replica no longer accepts writes.
     let killed = group.kill_leader().await;
     let replicas = nodes[2].held.lock().replicas.clone();
     drop(nodes.pop());
     let members = group.members.iter().map(|member| member.address).collect();
     nodes.push(Datanode::start(3, 2, replicas, members));
-    until("both others know it", || async { group.living().all(|member| member.knows(3, 2)) }).await;
+    until("both remaining members have registered the datanode", || async {
+        group.living().all(|member| member.knows(3, 2))
+    })
+    .await;
     nodes.iter().for_each(|node| node.deletes.store(true, Ordering::SeqCst));
     let left = |member: &Member| deleted_block::scan(&*member.scm().log.store(), 0).unwrap().count();
     until("the deletes are done", || async { group.living().all(|member| left(member) == 0) }).await;
     for node in &nodes {
         assert!(
             asked(node).is_some_and(|(term, transaction)| term > old && transaction == 1),
-            "asked by the new leader"
+            "the new leader resent the delete"
         );
     }
     assert!(admin.replication().await.stopped);
     assert_eq!(admin.balancer(wire::ContainerBalancerStatus::default()).await.threshold, 0.25);
     let id = ContainerId::new(container).unwrap();
     let state = |member: &Member| container::get(&*member.scm().log.store(), id).unwrap().unwrap().state;
-    until("its container closes", || async { group.living().all(|m| state(m) == ContainerState::Closed) }).await;
+    until("the restarted datanode's container closes", || async {
+        group.living().all(|m| state(m) == ContainerState::Closed)
+    })
+    .await;
 
     group.restart(killed).await;
-    until("the killed one knows it too", || async { group.members[killed].knows(3, 2) }).await;
+    until("the restarted member has registered the datanode", || async { group.members[killed].knows(3, 2) }).await;
     group.until_settled().await;
 }
 
@@ -358,19 +369,22 @@ async fn followers_see_what_the_leader_sees_and_send_callers_to_it() {
     let _nodes = group.datanodes().await;
     for member in &group.members {
         let scm = member.scm();
-        until("safe mode ends everywhere", || async { !scm.seen.lock().safe_mode.is_on() }).await;
-        until("they lead or not", || async { scm.leadership.now().is_some() == member.leads() }).await;
+        until("safe mode ends on the member", || async { !scm.seen.lock().safe_mode.is_on() }).await;
+        until("the member's leadership state matches its Raft role", || async {
+            scm.leadership.now().is_some() == member.leads()
+        })
+        .await;
     }
     let follower = group.members.iter().position(|member| !member.leads()).unwrap();
     let caller = Caller::connect(vec![group.addresses[follower].clone()], Identity::User("eve".into()));
     let status = scm_request::Op::Status(wire::Status {});
     match caller.call(status.clone()).await.unwrap() {
-        scm_response::Op::Status(status) => assert!(!status.leader, "answered by the one that was asked"),
+        scm_response::Op::Status(status) => assert!(!status.leader, "the follower itself responds to Status"),
         other => panic!("{other:?}"),
     }
     assert!(caller.nodes().await.iter().all(|node| node.health == "HEALTHY"));
     match caller.call(status).await.unwrap() {
-        scm_response::Op::Status(status) => assert!(status.leader, "by then it talks to the leader"),
+        scm_response::Op::Status(status) => assert!(status.leader, "the caller has been redirected to the leader"),
         other => panic!("{other:?}"),
     }
 }

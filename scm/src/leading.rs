@@ -1,7 +1,7 @@
-//! Whether this member leads, since when, and in which term: whoever does what only a leader may do asks here.
+//! Tracks whether this member is the leader, in which term and since when. All leader-only work checks here first.
 //!
-//! Commands to datanodes carry the term in which they were decided, never the latest that this member has heard of: so datanodes that obeyed the next leader
-//! refuse what a deposed one still sends.
+//! A command to a datanode carries the term in which it was decided, never the latest term that this member has seen. A
+//! datanode that has accepted a command from the next leader therefore rejects the commands of a deposed leader.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,19 +13,20 @@ use tokio_util::sync::CancellationToken;
 use crate::log::Leader;
 use crate::scm::Scm;
 
-/// Until a member is asked again that seems to lead and did not say so. Calls do not wait for it, only closing and deleting do.
+/// Delay before checking again if the log's status and the Raft member disagree about leadership. This delays only
+/// background work such as closing and deleting, not calls.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
-/// A time of leading.
+/// A term in which this member is the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Leading {
-    /// The term.
+    /// The Raft term.
     pub term: u64,
-    /// Boot time of its beginning.
+    /// The boot time at which this member became the leader.
     pub since: Duration,
 }
 
-/// What a member knows of its own leading.
+/// This member's leadership state.
 #[derive(Default)]
 pub(crate) struct Leadership {
     leading: watch::Sender<Option<Leading>>,
@@ -34,7 +35,7 @@ pub(crate) struct Leadership {
 }
 
 impl Leadership {
-    /// The present time of leading; nothing on a follower, or while the leader's work is suspended.
+    /// Returns the current leader term, or `None` on a follower and while the leader's work is suspended.
     pub fn now(&self) -> Option<Leading> {
         self.leading.borrow().filter(|_| !self.is_suspended.load(Ordering::SeqCst))
     }
@@ -46,7 +47,7 @@ impl Leadership {
         }
     }
 
-    /// Told at each change.
+    /// Returns a receiver that is notified of every leadership change.
     pub fn changes(&self) -> watch::Receiver<Option<Leading>> {
         self.leading.subscribe()
     }
@@ -61,7 +62,7 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
                 tokio::time::sleep(ASK_AGAIN_AFTER).await;
             }
             if changes.changed().await.is_err() {
-                // Nothing will change any more.
+                // The log has shut down, so its status can no longer change.
                 std::future::pending::<()>().await;
             }
         }
@@ -69,7 +70,8 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(looking).await;
 }
 
-/// One look. False where the member and its status disagree.
+/// Updates [`Scm::leadership`] once. Returns false if the log's status and the Raft member disagree, in which case the
+/// caller should retry.
 pub(crate) async fn look(scm: &Scm) -> bool {
     let known = *scm.leadership.leading.borrow();
     let status = scm.log.status();
@@ -79,7 +81,7 @@ pub(crate) async fn look(scm: &Scm) -> bool {
     }
     let leading = match leads {
         None => None,
-        // The parts of `status` may be of different moments: the member itself says which term it is.
+        // The fields of `status` are not read atomically, so query the Raft member for the term.
         Some(_) => match scm.log.leader().await {
             Ok(Leader::Here { term }) => Some(Leading { term, since: scm.env.clock.boot() }),
             _ => None,
@@ -88,9 +90,9 @@ pub(crate) async fn look(scm: &Scm) -> bool {
     if leading.map(|leading| leading.term) != known.map(|leading| leading.term) {
         match leading {
             Some(Leading { term, .. }) => {
-                tracing::info!(term, "this SCM leads: it closes containers and deletes blocks")
+                tracing::info!(term, "this SCM became the leader; starting background work")
             }
-            None => tracing::info!("this SCM follows: it only watches datanodes"),
+            None => tracing::info!("this SCM is no longer the leader; stopping background work"),
         }
         scm.leadership.leading.send_replace(leading);
     }

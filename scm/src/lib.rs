@@ -1,12 +1,15 @@
-//! The container manager: nodes, placement, container life cycle, block ranges, the deletion log.
+//! The Storage Container Manager (SCM). It tracks datanodes, places and repairs containers, allocates block ids, and
+//! keeps the log of blocks to delete.
 //!
 //! ```text
 //!  datanodes ──reports──▶ service/heartbeat ─▶ observe/ (soft state) ─▶ plan/ (pure) ─▶ core commands ─▶ log
 //!            ◀─commands── execute/ ◀───────────────────────────────────────────────────────────────── hints
-//!  OM, admins ──calls──▶ service/calls ─▶ plan/placement ─▶ core commands ─▶ log ─▶ answer
+//!  OM, admins ──calls──▶ service/calls ─▶ plan/placement ─▶ core commands ─▶ log ─▶ response
 //! ```
-//! What is decided (containers, members, epochs, block ids, deletes) is replicated state in `tables/`, changed by `core/` only. What
-//! is observed (health, replicas, free space) is rebuilt from reports after every start. docs/internals/containers.md tells the whole life of a container.
+//!
+//! The SCM's decisions (containers, members, epochs, block ids and deletes) are replicated state in `tables/`, and only
+//! `core/` changes them. Its observations (datanode health, replicas and free space) are soft state, which is rebuilt
+//! from reports after every start. docs/internals/containers.md describes the life cycle of a container.
 
 pub mod bulk;
 pub mod config;

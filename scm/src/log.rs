@@ -1,4 +1,4 @@
-//! The replicated log as the SCM uses it: consensus in production, a local one in tests of what stands around it.
+//! The SCM's interface to its replicated log. Production uses a Raft group, and tests can use a local in-memory log.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,59 +19,60 @@ use tokio::sync::watch;
 use crate::core::{Command, Hint};
 use crate::executor::ScmExecutor;
 
-/// A group's log and the state it leads to.
+/// A replicated log and the state that results from applying it.
 pub trait ReplicatedLog: Send + Sync + 'static {
-    /// Executes, logs and applies a command; gives its encoded answer or its refusal. `call`: on behalf of a caller.
+    /// Executes, logs and applies a command, and returns its encoded response or its error. `call` identifies the
+    /// client's call, if there is one, so that a retry is not executed twice.
     fn propose(&self, call: Option<Call>, command: Command) -> BoxFuture<'_, Result<Bytes>>;
-    /// After it, [`ReplicatedLog::store`] shows everything answered before it was called.
+    /// Waits until [`ReplicatedLog::store`] contains every command that was acknowledged before this call.
     fn read_barrier(&self) -> BoxFuture<'_, Result<()>>;
-    /// The applied state. To be asked for by each piece of work.
+    /// Returns the applied state. Call this again for each unit of work instead of keeping the result.
     fn store(&self) -> Arc<dyn Store>;
-    /// The state was found damaged: this member leaves where others of the group can go on.
+    /// Reports that the state is corrupt. This member then stops if the rest of the group can continue without it.
     fn report_damage(&self, found: &str);
-    /// Where it stands; its parts may be of different moments.
+    /// Returns this member's status. The fields are not read atomically.
     fn status(&self) -> GroupState;
-    /// Told whenever its term or its leading changes.
+    /// Returns a receiver that is notified whenever this member's term or leadership changes.
     fn status_changes(&self) -> watch::Receiver<()>;
-    /// Returns the group's date in UTC milliseconds, if the log keeps one.
+    /// Returns the group's time in UTC milliseconds, if the log keeps one.
     fn now_ms(&self) -> Option<u64> {
         None
     }
-    /// Returns what is wrong with the group's members and time.
+    /// Returns the current problems with the group's members and clocks.
     fn problems(&self) -> Problems {
         Problems::default()
     }
-    /// Carries out what an admin asks of the group.
+    /// Executes an admin's command on the group.
     fn administer(&self, command: GroupCommand) -> BoxFuture<'_, Result<GroupReply>>;
-    /// Who leads, as this member knows it at one moment.
+    /// Returns the leader according to one consistent view of this member's Raft state.
     fn leader(&self) -> BoxFuture<'_, Result<Leader>>;
 }
 
-/// Who leads the group.
+/// The leader of the group, as seen by this member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Leader {
-    /// This member, in that term. It may not have applied all of earlier terms yet; commands wait for that.
+    /// This member is the leader. It may not have applied all entries of earlier terms yet; commands wait until it has.
     Here {
-        /// The term.
+        /// The Raft term.
         term: u64,
     },
-    /// Another one, if any.
+    /// Another member is the leader, or there is no leader.
     Elsewhere {
-        /// Where it is reached, as far as known.
+        /// The leader's address, if it is known.
         address: Option<String>,
     },
 }
 
 impl Leader {
-    /// The refusal with which callers find the leader; nothing where it is here.
+    /// Checks that this member is the leader.
     ///
     /// # Errors
-    /// `NotLeader`.
+    /// `NotLeader`, with the leader's address if it is known, so that the caller can retry there.
     pub fn require_here(self) -> Result<()> {
         match self {
             Self::Here { .. } => Ok(()),
             Self::Elsewhere { address } => {
-                let mut error = Error::new(ErrorCode::NotLeader, "this member of the SCM does not lead");
+                let mut error = Error::new(ErrorCode::NotLeader, "this SCM is not the leader of its group");
                 error.leader = address;
                 Err(error)
             }
@@ -121,21 +122,21 @@ impl ReplicatedLog for Group<ScmExecutor> {
     }
 }
 
-/// Who waits for work: filled by hints and reports, emptied by the loops.
+/// Pending work for the background loops. Hints from the core and datanode reports add work, and the loops take it.
 #[derive(Default)]
 pub struct Wakeups {
-    /// For the closer,
+    /// Containers that the closer has to check.
     containers: Mutex<BTreeSet<ContainerId>>,
-    /// and for the replicator.
+    /// Containers that the replicator has to check.
     copies: Mutex<BTreeSet<ContainerId>>,
-    /// Told when there are containers to look at, for the closer; the replicator comes by itself.
+    /// Notified when the closer has containers to check. The replicator needs no notification, because it polls.
     pub containers_changed: Notify,
-    /// Told when deletes were queued, answered, or can be sent.
+    /// Notified when deletes are queued, are acknowledged, or can be sent.
     pub deletes_changed: Notify,
 }
 
 impl Wakeups {
-    /// Takes a hint of the core.
+    /// Wakes the loop that a hint from the core concerns.
     pub fn hint(&self, hint: Hint) {
         match hint {
             Hint::Containers(ids) => self.look_at(ids),
@@ -143,18 +144,20 @@ impl Wakeups {
         }
     }
 
-    /// These containers' records or replicas changed.
+    /// Queues containers whose record or replicas changed, for both the closer and the replicator.
     pub fn look_at(&self, ids: Vec<ContainerId>) {
         self.copies.lock().extend(&ids);
         self.settle(ids);
     }
 
-    /// These lost a replica with its datanode. The closer looks at all that are not CLOSED then, and the others concern the replicator alone.
+    /// Queues containers that lost a replica with its datanode, for the replicator only. When a datanode is lost, the
+    /// closer checks every container that is not CLOSED anyway.
     pub fn replicas_lost(&self, ids: &[ContainerId]) {
         self.copies.lock().extend(ids);
     }
 
-    /// These may need the closer, which was not told of a change, or did not lead then.
+    /// Queues containers for the closer only. Used if the closer missed a change, or this member was not the leader
+    /// then.
     pub fn settle(&self, ids: Vec<ContainerId>) {
         let mut containers = self.containers.lock();
         let before = containers.len();
@@ -164,16 +167,16 @@ impl Wakeups {
         }
     }
 
-    /// Takes what there is to look at, for the closer.
+    /// Removes and returns the containers that the closer has to check.
     pub fn take_containers(&self) -> BTreeSet<ContainerId> {
         std::mem::take(&mut *self.containers.lock())
     }
 
-    /// The same for the replicator.
+    /// Removes and returns the containers that the replicator has to check.
     pub fn take_copies(&self) -> BTreeSet<ContainerId> {
         std::mem::take(&mut *self.copies.lock())
     }
 }
 
-/// A shared log.
+/// A shared handle to the replicated log.
 pub type SharedLog = Arc<dyn ReplicatedLog>;

@@ -1,4 +1,5 @@
-//! A log without consensus, for tests of what stands around it: executes and applies at once, answers a repeated call as the first time.
+//! An in-memory log without consensus, for tests of the rest of the SCM. It executes and applies each command
+//! immediately, and returns the stored response if a call is retried.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -32,7 +33,7 @@ impl LocalLog {
         Self::over(MemStore::new(Arc::new(MemDisk::new()), &TABLES), wakeups)
     }
 
-    /// On the state that a former one left.
+    /// Creates a log on top of the state that an earlier log left in `store`.
     pub(crate) fn over(store: MemStore, wakeups: Arc<Wakeups>) -> Self {
         Self { store, wakeups, state: Mutex::default() }
     }
@@ -68,7 +69,7 @@ impl ReplicatedLog for LocalLog {
         Arc::new(self.store.clone())
     }
     fn report_damage(&self, found: &str) {
-        panic!("the store in memory is damaged: {found}");
+        panic!("the in-memory store is corrupt: {found}");
     }
     fn status(&self) -> GroupState {
         GroupState { term: 1, applied: self.state.lock().0, leader: true, led: true, voter: true, members: 1 }
@@ -77,7 +78,12 @@ impl ReplicatedLog for LocalLog {
         watch::channel(()).1
     }
     fn administer(&self, _command: GroupCommand) -> BoxFuture<'_, Result<GroupReply>> {
-        Box::pin(async { Err(ozone_common::Error::new(ozone_common::ErrorCode::NotSupported, "there is no group")) })
+        Box::pin(async {
+            Err(ozone_common::Error::new(
+                ozone_common::ErrorCode::NotSupported,
+                "the local test log has no group to administer",
+            ))
+        })
     }
     fn leader(&self) -> BoxFuture<'_, Result<Leader>> {
         Box::pin(async { Ok(Leader::Here { term: 1 }) })

@@ -1,46 +1,46 @@
-//! Metric handles, looked up once.
+//! The SCM's metric handles, which are looked up once at startup.
 
 use metrics::{Counter, Gauge, counter, gauge};
 
 /// The SCM's metrics.
 pub struct Metrics {
-    /// Block ids handed out.
+    /// Number of block ids allocated.
     pub blocks_allocated: Counter,
-    /// Allocations refused.
+    /// Number of allocation requests that failed.
     pub allocations_refused: Counter,
-    /// Failed replicas that writers reported.
+    /// Number of failed replicas that writers reported.
     pub replicas_failed: Counter,
-    /// Containers that went from OPEN to CLOSING by a decision of the SCM.
+    /// Number of containers that the SCM decided to move from OPEN to CLOSING.
     pub containers_closed: Counter,
-    /// Corrupt blocks reported.
+    /// Number of corrupt blocks that datanodes reported.
     pub corrupt_blocks: Counter,
-    /// Replicas reported of containers without a record.
+    /// Number of reported replicas whose container has no record.
     pub unknown_replicas: Counter,
-    /// Delete transactions done.
+    /// Number of completed delete transactions.
     pub deletes_finished: Counter,
-    /// Delete transactions sent and not answered.
+    /// Number of delete transactions that were sent and are not acknowledged yet.
     pub deletes_in_flight: Gauge,
-    /// Datanodes HEALTHY.
+    /// Number of HEALTHY datanodes.
     pub nodes_healthy: Gauge,
-    /// Datanodes STALE.
+    /// Number of STALE datanodes.
     pub nodes_stale: Gauge,
-    /// Datanodes DEAD.
+    /// Number of DEAD datanodes.
     pub nodes_dead: Gauge,
-    /// Containers OPEN, CLOSING or DELETING.
+    /// Number of containers that are OPEN, CLOSING or DELETING.
     pub containers_active: Gauge,
-    /// Containers that are UNDER_REPLICATED or worse.
+    /// Number of containers that are UNDER_REPLICATED or worse.
     pub containers_under_replicated: Gauge,
-    /// Containers that are MISSING.
+    /// Number of MISSING containers.
     pub containers_missing: Gauge,
-    /// Containers that are UNHEALTHY.
+    /// Number of UNHEALTHY containers.
     pub containers_unhealthy: Gauge,
-    /// Containers whose replicas hold different blocks or deletes.
+    /// Number of containers whose replicas hold different blocks or deletes.
     pub containers_divergent: Gauge,
-    /// Replicas that were told to fetch only the blocks and deletes that their datanode missed.
+    /// Number of replicas that were instructed to fetch only the blocks and deletes that their datanode missed.
     pub catch_ups: Counter,
-    /// Copies that datanodes were told to make.
+    /// Number of replication tasks sent to datanodes.
     pub copies_begun: Counter,
-    /// 1 in safe mode.
+    /// 1 while the SCM is in safe mode, otherwise 0.
     pub safe_mode: Gauge,
 }
 

@@ -1,4 +1,4 @@
-//! What all parts of a running SCM share: the log, what was seen, the queues.
+//! The state that all parts of a running SCM share: the log, the observed state of datanodes, and the command queues.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -32,27 +32,30 @@ use crate::tables::node::{self, Node};
 use crate::tables::operation;
 use crate::tables::switch::Work;
 
-/// After so long in safe mode datanodes that were not heard of are not waited for any more.
+/// Maximum time that safe mode waits for the containers of datanodes that have not reported.
 const SAFE_MODE_PATIENCE: Duration = Duration::from_secs(30 * 60);
 
-/// Soft state: rebuilt from reports after every start. Every member of the group has its own, from its own streams, so that each can lead at once.
+/// Soft state that is rebuilt from datanode reports after every start. Each member of the group builds its own from its
+/// own heartbeat streams, so that any member can take over as leader immediately.
 pub(crate) struct Seen {
     pub nodes: Nodes,
     pub replicas: ReplicaMap,
     pub safe_mode: SafeMode,
 }
 
-/// What the leader does by itself, as admins said last and otherwise the settings.
+/// The effective settings of the replication manager and the balancer. An admin's latest command overrides the
+/// configuration.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) struct Steering {
-    /// Whether replicas are copied, removed and moved at all.
+    /// Whether the replication manager runs. If it does not, no replica is created, removed or moved.
     pub repairs: bool,
-    /// Whether some are moved because their node is too full,
+    /// Whether the balancer moves replicas off datanodes that are too full.
     pub balances: bool,
-    /// which it is where more than the mean and this part of its disks is taken.
+    /// A datanode is too full if its disk utilization exceeds the cluster's mean by this fraction.
     pub threshold: f64,
 }
 
+/// The shared state of a running SCM.
 pub(crate) struct Scm {
     pub config: Config,
     pub cluster: ClusterId,
@@ -61,32 +64,34 @@ pub(crate) struct Scm {
     pub leadership: Leadership,
     pub witnesses: Witnesses,
     pub wakeups: Arc<Wakeups>,
-    /// Short critical sections; never held across an await.
+    /// Hold this lock only briefly, and never across an await.
     pub seen: Mutex<Seen>,
-    /// LIMIT: one part of a full report is taken in at a time.
+    /// LIMIT: only one part of a full report is processed at a time.
     pub full_reports: Semaphore,
     pub deletes: Mutex<DeleteTracker>,
     pub queues: Queues,
-    /// As admins said last. Locked before `seen` by whoever takes both.
+    /// The most recently loaded topology. Lock it before `observed`.
     pub topology: Mutex<Topology>,
-    /// As of the last look at all containers. Locked before both.
+    /// The result of the replication manager's latest scan. Lock it before `topology` and `observed`.
     pub replication: Mutex<Report>,
     pub metrics: Metrics,
-    /// Boot time of the start of this process: safe mode and the wait for datanodes are about what it has heard of, whoever led meanwhile.
+    /// The boot time at which this process started. Safe mode and the wait for datanodes count from here rather than
+    /// from an election, because they depend only on the reports that this process has received.
     pub started: Duration,
 }
 
-/// The state machine's storage failed under a read. `Corrupt` is to be told to the log ([`crate::log::ReplicatedLog::report_damage`]).
+/// Converts a failed read of the SCM's tables to an error for callers. A `Corrupt` error must also be passed to
+/// [`crate::log::ReplicatedLog::report_corruption`].
 pub(crate) fn storage(error: ozone_kvstore::Error) -> Error {
     let code = match error {
         ozone_kvstore::Error::Corrupt { .. } => ErrorCode::Corrupt,
         _ => ErrorCode::Unavailable,
     };
-    Error::new(code, format!("the SCM's tables: {error}")).with_retry(RetryClass::Same)
+    Error::new(code, format!("failed to read the SCM's tables: {error}")).with_retry(RetryClass::Same)
 }
 
 impl Scm {
-    /// Returns the group's date. Whatever is compared with a time in the rows uses it, not the machine's clock.
+    /// Returns the group's time in UTC milliseconds. Compare stored timestamps with this, not with the machine's clock.
     pub(crate) fn now_ms(&self) -> u64 {
         self.log.now_ms().unwrap_or_else(|| self.env.clock.now_ms())
     }
@@ -138,8 +143,10 @@ impl Scm {
         Intervals { stale: self.config.stale_after.duration(), dead: self.config.dead_after.duration() }
     }
 
-    /// Nodes that this member, while it led, heard nothing of for as long as makes them DEAD. What it missed as a follower does not count: a member that
-    /// datanodes could not reach must not take the lead and drop them all.
+    /// Returns the datanodes that have sent no heartbeat for `dead_after` while this member was the leader.
+    ///
+    /// Time as a follower does not count. Otherwise, a member that the datanodes could not reach would drop all of them
+    /// as soon as it became the leader.
     pub(crate) fn lost(&self, leading: Leading, now: Duration) -> Result<BTreeSet<DatanodeId>> {
         let known = node::all(&*self.log.store()).map_err(storage)?;
         let seen = self.seen.lock();
@@ -148,7 +155,8 @@ impl Scm {
         Ok(known.into_iter().map(|node| node.id).filter(|id| now.saturating_sub(last_beat(*id)) >= dead).collect())
     }
 
-    /// Returns the datanodes that are STALE or DEAD. One that has not connected is silent since this process started.
+    /// Returns the datanodes that are STALE or DEAD. For a datanode that has not connected, the time without heartbeats
+    /// counts from the start of this process.
     pub(crate) fn stale(&self, now: Duration) -> Result<BTreeSet<DatanodeId>> {
         let known = node::all(&*self.log.store()).map_err(storage)?;
         let seen = self.seen.lock();
@@ -157,7 +165,7 @@ impl Scm {
         Ok(all.filter(|id| now.saturating_sub(last_beat(*id)) >= self.intervals().stale).collect())
     }
 
-    /// As of now, whoever led when an admin last spoke.
+    /// Returns the current repair settings. The read is linearizable, so it includes admin commands to earlier leaders.
     pub(crate) async fn steering(&self) -> Result<Steering> {
         self.log.read_barrier().await?;
         let store = self.log.store();
@@ -170,10 +178,11 @@ impl Scm {
         })
     }
 
-    /// In safe mode, waits no longer for containers that no datanode is left to report.
+    /// Stops safe mode from waiting for unreported containers once all datanodes have reported, or after
+    /// [`SAFE_MODE_WAIT_MAX`].
     ///
     /// # Errors
-    /// Of the storage.
+    /// Fails if the tables cannot be read.
     pub(crate) fn give_up_lost_containers(&self) -> Result<()> {
         if !self.seen.lock().safe_mode.is_on() {
             return Ok(());
@@ -188,7 +197,7 @@ impl Scm {
         Ok(())
     }
 
-    /// Leaves safe mode where the rules allow it.
+    /// Leaves safe mode if all its rules are satisfied.
     pub(crate) fn review_safe_mode(&self) {
         let now = self.env.clock.boot();
         let mut seen = self.seen.lock();
@@ -200,9 +209,9 @@ impl Scm {
         self.metrics.safe_mode.set(if seen.safe_mode.is_on() { 1.0 } else { 0.0 });
     }
 
-    /// Every node as placement sees it.
+    /// Returns the placement candidates: all datanodes that are in service and have registered with this process.
     pub(crate) fn candidates(&self, exclude: &[DatanodeId]) -> Result<Vec<Candidate>> {
-        // These are as if they were not there.
+        // Placement ignores datanodes that are being decommissioned or are in maintenance.
         let away = operation::all(&*self.log.store()).map_err(storage)?;
         let away: BTreeSet<DatanodeId> = away.into_iter().map(|(node, _)| node).collect();
         let now = self.env.clock.boot();
@@ -213,7 +222,10 @@ impl Scm {
         Ok(candidates)
     }
 
-    /// Nodes on which blocks may be placed now. Shortly after a start only with all replicas: other nodes are about to register.
+    /// Returns the datanodes on which blocks can be placed now.
+    ///
+    /// Shortly after startup, this requires enough datanodes for all replicas, because more are probably about to
+    /// register.
     pub(crate) fn usable(
         &self,
         replication: Replication,

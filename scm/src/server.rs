@@ -1,4 +1,4 @@
-//! Puts an SCM together: listeners, services, loops; and takes it down in order.
+//! Starts the SCM's listeners, services and background loops, and shuts them down in order.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -29,9 +29,9 @@ use crate::service::calls::Calls;
 use crate::service::heartbeat::{self, HeartbeatService};
 use crate::tables::{LAYOUT, TABLES};
 
-/// What sessions' proofs are bound to.
+/// The service name that the MAC of a session handshake is bound to.
 const SESSIONS: &str = "scm.Sessions";
-/// What proofs of members of the group are bound to.
+/// The service name that the MAC of a handshake between group members is bound to.
 const MEMBERS: &str = "scm.Members";
 
 /// A running SCM.
@@ -44,20 +44,21 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// Where the OM, datanodes and admins reach it.
+    /// Returns the address at which the OM, datanodes and admins reach the SCM.
     pub const fn rpc_address(&self) -> SocketAddr {
         self.rpc_address
     }
 
-    /// Where metrics and health are.
+    /// Returns the address of the metrics and health endpoints.
     pub const fn http_address(&self) -> SocketAddr {
         self.http_address
     }
 
-    /// Returns when all has ended: after the token given to the start was cancelled, or when a server failed.
+    /// Waits until the SCM has shut down. It shuts down when the token passed to [`start`] is canceled, or when its
+    /// gRPC server fails.
     ///
     /// # Errors
-    /// Where the state could not be closed in order. Nothing acknowledged is lost by that.
+    /// Fails if the state could not be closed cleanly. No acknowledged change is lost in that case.
     pub async fn join(mut self) -> Result<()> {
         self.shutdown.cancelled().await;
         self.tasks.close();
@@ -69,15 +70,17 @@ impl Handle {
     }
 }
 
-/// The ports, taken before anything on disk is touched.
+/// The SCM's listening sockets. They are bound before anything on disk is changed.
 pub(crate) struct Listeners {
     rpc: TcpListener,
     http: TcpListener,
 }
 
 impl Listeners {
+    /// Binds the gRPC and HTTP addresses.
+    ///
     /// # Errors
-    /// An address that cannot be bound.
+    /// Fails if an address cannot be bound.
     pub async fn bind(config: &Config) -> Result<Self> {
         Ok(Self {
             rpc: listener::bind(&config.rpc_bind, config.security_enabled).await?,
@@ -86,18 +89,19 @@ impl Listeners {
     }
 }
 
-/// Makes the folder of a new group's first member; leaves one that is a member's already as it is. Others join it ([`Config::beginning`]).
+/// Initializes the data directory of a new group's first member. A directory that already belongs to a member is left
+/// unchanged. Further members join the group instead (see [`Config::beginning`]).
 ///
 /// # Errors
-/// A folder of another cluster or role, or the disk's.
+/// Fails if the directory belongs to another cluster or role, or on a disk error.
 pub fn init(config: &Config, secret: &ClusterSecret, env: &Env) -> Result<()> {
     identity::found(env, &config.data, "SCM", secret.cluster).map(|_| ())
 }
 
-/// Prepares an empty folder for `--init` without ever founding a second group; see [`network::init`].
+/// Prepares an empty data directory for `--init` without ever creating a second group; see [`network::init`].
 ///
 /// # Errors
-/// As [`network::init`].
+/// See [`network::init`].
 pub async fn init_member(
     config: &Config,
     secret: &ClusterSecret,
@@ -110,21 +114,23 @@ pub async fn init_member(
 /// Makes this stopped member the only voter of its group; see [`network::recover`].
 ///
 /// # Errors
-/// As [`network::recover`].
+/// See [`network::recover`].
 pub async fn recover(config: &Config, secret: &ClusterSecret, env: &Env) -> Result<String> {
     network::recover(&member_config(config, config.rpc_bind.clone()), secret, env).await
 }
 
-/// Starts an SCM on the state in its folder, made where that is absent or empty.
+/// Starts an SCM on the state in its data directory. New state is created if the directory is missing or empty.
 ///
 /// # Errors
-/// Settings that cannot work, ports in use, a folder of another cluster or role or in use, damage to what was acknowledged: one line each, and nothing
-/// was changed.
+/// Fails with a one-line message, and without changing anything, if:
+/// - the settings are invalid or a port is in use;
+/// - the directory is in use or belongs to another cluster or role;
+/// - acknowledged state is corrupt.
 pub async fn start(config: Config, secret: ClusterSecret, env: Env, shutdown: CancellationToken) -> Result<Handle> {
     open(config, secret, env, shutdown).await.map(|(handle, _)| handle)
 }
 
-/// The same, with what is inside.
+/// Starts an SCM like [`start`], and also returns its shared state.
 pub(crate) async fn open(
     config: Config,
     secret: ClusterSecret,
@@ -132,7 +138,7 @@ pub(crate) async fn open(
     shutdown: CancellationToken,
 ) -> Result<(Handle, Arc<Scm>)> {
     config.validate()?;
-    // ORDER: before anything that counts takes its handles.
+    // ORDER: install the metrics recorder before any code looks up its metric handles.
     ozone_common::telemetry::install_metrics();
     let listeners = Listeners::bind(&config).await?;
     let wakeups = Arc::new(Wakeups::default());
@@ -149,20 +155,20 @@ pub(crate) async fn open(
                 group.report_damage(&error.message);
             }
             if let Err(error) = group.close().await {
-                tracing::warn!(%error, "the SCM's state was not closed in order");
+                tracing::warn!(%error, "failed to close the SCM's state after a failed startup");
             }
             Err(error)
         }
     }
 }
 
-/// How the tables are opened.
+/// Returns the RocksDB options for the SCM's tables.
 pub(crate) fn store_options(config: &Config) -> RocksOptions {
     let cache = config.cache.get() as usize;
     RocksOptions { memory: Memory::new(cache, cache / 2), ..RocksOptions::default() }
 }
 
-/// The SCM's member, which others reach at `address`.
+/// Returns the consensus settings of this member, which the other members reach at `address`.
 pub(crate) fn member_config(config: &Config, address: String) -> MemberConfig {
     MemberConfig {
         name: "scm",
@@ -178,7 +184,7 @@ pub(crate) fn member_config(config: &Config, address: String) -> MemberConfig {
     }
 }
 
-/// Opens the SCM's member of its group, replaying its log.
+/// Opens this SCM's Raft member and replays its log.
 pub(crate) async fn open_member(
     config: &Config,
     address: String,
@@ -190,7 +196,7 @@ pub(crate) async fn open_member(
     open_member_on(None, config, address, secret, env, wakeups, stopped).await
 }
 
-/// Opens the member, which answers on `listener` while the group is being founded.
+/// Opens the Raft member, which serves requests on `listener` while the group is being created.
 async fn open_member_on(
     listener: Option<&TcpListener>,
     config: &Config,
@@ -205,7 +211,7 @@ async fn open_member_on(
     Member::open_on(listener, member, secret.clone(), env, store, ScmExecutor, on_hint, stopped).await
 }
 
-/// Serves on top of an open log. `close` runs after everything else has ended.
+/// Starts the services and background loops on top of an open log. `close` runs after they have all stopped.
 pub(crate) async fn serve(
     config: Config,
     secret: ClusterSecret,
@@ -242,7 +248,7 @@ pub(crate) async fn serve(
         if let Err(error) =
             grpc::serve(rpc, channel::server_of_many(), routes, grpc::Limits::default(), stop.clone()).await
         {
-            tracing::error!(%error, "the SCM's server failed; stopping");
+            tracing::error!(%error, "the SCM's gRPC server failed; shutting down");
             stop.cancel();
         }
     });
@@ -257,19 +263,21 @@ pub(crate) async fn serve(
     let status = status_http::serve_with_warnings(http, ready(scm.clone()), warnings(scm.clone()), shutdown.clone());
     tasks.spawn(async move {
         if let Err(error) = status.await {
-            tracing::error!(%error, "the SCM's status server failed");
+            tracing::error!(%error, "the SCM's HTTP status server failed; metrics and health checks are unavailable");
         }
     });
-    tracing::info!(%rpc_address, %http_address, cluster = %scm.cluster, "SCM serves");
+    tracing::info!(%rpc_address, %http_address, cluster = %scm.cluster, "SCM started");
     Ok((Handle { rpc_address, http_address, tasks, shutdown, close }, scm))
 }
 
-/// Problems with the group or stored data. They do not make the SCM unready, because it is needed to repair them.
+/// Returns the check for problems with the group or the stored data. These do not make the SCM unready, because the SCM
+/// is needed to repair them.
 fn warnings(scm: Arc<Scm>) -> status_http::Ready {
     Arc::new(move || [scm.log.problems().warnings, scm.replication.lock().warnings()].concat())
 }
 
-/// Ready: leads (or follows a leader) and is out of safe mode.
+/// Returns the readiness check. The SCM is ready if its group has a leader, it is not behind after a rollback, and it
+/// has left safe mode.
 fn ready(scm: Arc<Scm>) -> status_http::Ready {
     Arc::new(move || {
         let mut reasons = scm.log.problems().reasons(scm.log.status());

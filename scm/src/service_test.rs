@@ -1,4 +1,4 @@
-//! The whole SCM but consensus, over real connections: datanodes that do as told or do not, the OM, and a user.
+//! Tests of a complete SCM without consensus. Fake datanodes, an OM and users talk to it over real connections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -52,7 +52,10 @@ async fn start(config: Config, store: Option<MemStore>) -> Running {
 impl Running {
     async fn stop(self) {
         self.shutdown.cancel();
-        tokio::time::timeout(DEADLINE, self.handle.join()).await.expect("it stops").unwrap();
+        tokio::time::timeout(DEADLINE, self.handle.join())
+            .await
+            .expect("timed out waiting for the SCM to stop")
+            .unwrap();
     }
     fn client(&self, identity: Identity) -> Caller {
         Caller::connect(vec![self.address().to_string()], identity)
@@ -65,13 +68,13 @@ impl Running {
     }
 }
 
-/// A datanode's end of the heartbeat.
+/// The datanode's end of a heartbeat stream.
 struct Datanode {
     n: u8,
     up: mpsc::Sender<NodeReport>,
     down: Streaming<wire::NodeCommand>,
     replicas: BTreeMap<u64, ReplicaState>,
-    /// Free bytes of its disk of 1 TiB.
+    /// Free bytes on the datanode's 1 TiB disk.
     available: u64,
 }
 
@@ -100,8 +103,9 @@ impl Datanode {
         self.up.send(report).await.unwrap();
     }
     async fn command(&mut self) -> node_command::Command {
-        let command = tokio::time::timeout(DEADLINE, self.down.message()).await.expect("a command comes");
-        command.unwrap().expect("the stream goes on").command.unwrap()
+        let command =
+            tokio::time::timeout(DEADLINE, self.down.message()).await.expect("timed out waiting for a command");
+        command.unwrap().expect("the stream ended unexpectedly").command.unwrap()
     }
     async fn report(&mut self, container: u64, state: ReplicaState, used: u64) {
         self.replicas.insert(container, state);
@@ -116,7 +120,8 @@ impl Datanode {
         };
         self.send(NodeReport { containers: vec![replica], ..self.empty_report() }).await;
     }
-    /// Waits for the commands to close `containers` and does so; gives the last one's epoch.
+    /// Waits for the commands to close `containers` and reports the replicas as closed. Returns the last command's
+    /// epoch.
     async fn close(&mut self, containers: &[u64]) -> u32 {
         let mut left: BTreeSet<u64> = containers.iter().copied().collect();
         let mut epoch = 0;
@@ -146,13 +151,13 @@ async fn three_nodes(scm: &Running) -> [Datanode; 3] {
     [join(1).await, join(2).await, join(3).await]
 }
 
-/// Keeps nodes HEALTHY in the background until dropped.
+/// Sends heartbeats for the datanodes in the background until the returned handle is dropped.
 fn beating(nodes: &[Datanode]) -> tokio_util::task::AbortOnDropHandle<()> {
     let ups: Vec<_> = nodes.iter().map(|node| (node.up.clone(), node.empty_report())).collect();
     tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move {
         loop {
             for (up, report) in &ups {
-                // A node whose stream ended no longer beats.
+                // The send fails if the datanode's stream has ended, which stops its heartbeats as intended.
                 let _ = up.try_send(report.clone());
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -170,7 +175,7 @@ async fn safe_mode_holds_allocation_until_nodes_register_and_a_retried_call_gets
     let one = Datanode::join(scm.address(), 1, 1).await;
     until("safe mode ends", || async { om.allocate(1).await.unwrap_err().code != ErrorCode::SafeMode }).await;
     let error = om.allocate(1).await.unwrap_err();
-    assert_eq!(error.code, ErrorCode::InsufficientDatanodes, "just started: the others are waited for");
+    assert_eq!(error.code, ErrorCode::InsufficientDatanodes, "shortly after startup, the SCM waits for more datanodes");
     assert!(error.message.contains("needs 3 datanodes; 1 are known, 1 healthy"), "{error}");
     let nodes = [one, Datanode::join(scm.address(), 2, 1).await, Datanode::join(scm.address(), 3, 1).await];
     let _beating = beating(&nodes);
@@ -189,7 +194,7 @@ async fn safe_mode_holds_allocation_until_nodes_register_and_a_retried_call_gets
     assert_eq!(
         seen.iter().map(|(container, _)| container).collect::<BTreeSet<_>>().len(),
         2,
-        "few containers are open"
+        "only the minimum number of containers is open"
     );
     scm.stop().await;
 }
@@ -235,7 +240,7 @@ async fn one_allocation_reaches_as_many_replicas_as_there_are_disks() {
         node.send(NodeReport { volumes: vec![empty_report().volumes.remove(0); 8], ..empty_report() }).await;
     }
     let om = scm.om();
-    until("all disks are known", || async { om.nodes().await.iter().all(|node| node.volumes.len() == 8) }).await;
+    until("all disks are reported", || async { om.nodes().await.iter().all(|node| node.volumes.len() == 8) }).await;
     let ranges = om.allocate(16).await.unwrap();
     assert_eq!(ranges.iter().map(|range| range.count).collect::<Vec<_>>(), [2; 8]);
     let containers = vec![ranges[0].container, 999];
@@ -246,7 +251,7 @@ async fn one_allocation_reaches_as_many_replicas_as_there_are_disks() {
     scm.stop().await;
 }
 
-/// A thousand datanodes have gigabytes to tell after a start of the SCM.
+/// After an SCM restart, a thousand datanodes have gigabytes of full reports to send.
 #[tokio::test]
 async fn a_datanode_that_waits_for_its_turn_keeps_what_it_has_to_tell_and_is_not_silent() {
     const PARTS_MAX: u64 = 40;
@@ -259,7 +264,7 @@ async fn a_datanode_that_waits_for_its_turn_keeps_what_it_has_to_tell_and_is_not
         digest: vec![9; 32].into(),
         ..Default::default()
     };
-    // As large as those of real datanodes: 50 KB.
+    // Each part is 50 KB, as large as a real datanode's.
     let part = |n: u64| {
         let (after, up_to) = (n * 1024, (n + 1) * 1024);
         NodeReport {
@@ -274,12 +279,12 @@ async fn a_datanode_that_waits_for_its_turn_keeps_what_it_has_to_tell_and_is_not
     while let Ok(sent) = tokio::time::timeout(Duration::from_secs(1), node.up.send(part(told))).await {
         sent.unwrap();
         told += 1;
-        assert!(told < PARTS_MAX, "the SCM holds megabytes that it has no time for");
+        assert!(told < PARTS_MAX, "the SCM buffers megabytes of reports that it cannot process yet");
     }
     let om = scm.om();
-    until("it is healthy", || async { om.nodes().await[0].health == "HEALTHY" }).await;
+    until("the datanode is HEALTHY", || async { om.nodes().await[0].health == "HEALTHY" }).await;
     drop(turn);
-    until("all is known", || async { u64::from(om.nodes().await[0].containers) == told * 1024 }).await;
+    until("all replicas are recorded", || async { u64::from(om.nodes().await[0].containers) == told * 1024 }).await;
     scm.stop().await;
 }
 
@@ -292,7 +297,7 @@ async fn admins_end_safe_mode_whatever_is_missing() {
     };
     assert_eq!(exit("eve").await.unwrap_err().code, ErrorCode::PermissionDenied);
     assert_eq!(scm.om().allocate(1).await.unwrap_err().code, ErrorCode::SafeMode);
-    let Ok(scm_response::Op::SafeMode(mode)) = exit("root").await else { panic!("no answer") };
+    let Ok(scm_response::Op::SafeMode(mode)) = exit("root").await else { panic!("expected a SafeMode response") };
     assert!(!mode.in_safe_mode && !mode.rules[0].satisfied);
     assert_ne!(scm.om().allocate(1).await.unwrap_err().code, ErrorCode::SafeMode);
     scm.stop().await;
@@ -307,12 +312,12 @@ async fn an_admin_has_members_take_the_deletes_of_others_at_once() {
     let _beating = beating(&nodes);
     let reconcile =
         || admin.call(scm_request::Op::ReconcileContainers(wire::ReconcileContainers { containers: vec![container] }));
-    assert_eq!(reconcile().await.unwrap_err().code, ErrorCode::InvalidArgument, "it is open");
+    assert_eq!(reconcile().await.unwrap_err().code, ErrorCode::InvalidArgument, "the container is still open");
     admin.call(scm_request::Op::CloseContainers(wire::CloseContainers { containers: vec![container] })).await.unwrap();
     for node in &mut nodes {
         node.close(&[container]).await;
     }
-    until("it is closed", || async { om.container(container).await.state == "CLOSED" }).await;
+    until("the container is CLOSED", || async { om.container(container).await.state == "CLOSED" }).await;
     reconcile().await.unwrap();
     for node in &mut nodes {
         let told = loop {
@@ -327,7 +332,8 @@ async fn an_admin_has_members_take_the_deletes_of_others_at_once() {
 
 #[tokio::test]
 async fn strangers_and_doubles_are_refused_by_name() {
-    // Who was heard of within three heartbeats lives: on a busy machine the test takes longer than three of 20 ms.
+    // A process counts as live for three heartbeat intervals. Use a long interval, because on a loaded machine the test
+    // takes longer than three times 20 ms.
     let rare = Config { heartbeat: TimeSpan::secs(10), stale_after: TimeSpan::secs(30), ..config() };
     let scm = start(rare, None).await;
     let other = ClusterSecret::new(ClusterId::from_bytes([8; 16]), [1; 32]);
@@ -345,7 +351,7 @@ async fn strangers_and_doubles_are_refused_by_name() {
     let user = scm.client(Identity::User("eve".into()));
     assert_eq!(user.allocate(1).await.unwrap_err().code, ErrorCode::PermissionDenied);
     assert_eq!(user.delete(1, 1, 1, 1).await.unwrap_err().code, ErrorCode::PermissionDenied);
-    assert_eq!(user.nodes().await.len(), 1, "but may look");
+    assert_eq!(user.nodes().await.len(), 1, "a user may still list datanodes");
     scm.stop().await;
 }
 
@@ -363,14 +369,23 @@ async fn a_lost_replica_is_logged_under_a_new_epoch_and_its_container_closes_eve
     assert_eq!((told.epoch, &told.state[..]), (2, "CLOSING"));
     let members: BTreeSet<u8> = told.members.iter().map(|member| member.datanode[0]).collect();
     assert_eq!(members, BTreeSet::from([1, 2]));
-    assert_eq!(om.report_failed(container, 1, &[3]).await.unwrap().epoch, 2, "told again, logged once");
+    assert_eq!(
+        om.report_failed(container, 1, &[3]).await.unwrap().epoch,
+        2,
+        "a repeated report does not raise the epoch again"
+    );
     let error = om.report_failed(container, 2, &[2]).await.unwrap_err();
-    assert_eq!(error.code, ErrorCode::InsufficientDatanodes, "two copies are the least");
+    assert_eq!(error.code, ErrorCode::InsufficientDatanodes, "at least two replicas must remain");
     let [one, two, three] = &mut nodes;
     for node in [one, two, three] {
-        assert_eq!(node.close(&[container]).await, 2, "the one that was dropped is told as well: {}", node.n);
+        assert_eq!(
+            node.close(&[container]).await,
+            2,
+            "datanode {} receives the close command even if it was dropped",
+            node.n
+        );
     }
-    until("it is CLOSED", || async { om.container(container).await.state == "CLOSED" }).await;
+    until("the container is CLOSED", || async { om.container(container).await.state == "CLOSED" }).await;
     let info = om.container(container).await;
     assert_eq!(info.replicas.iter().map(|replica| replica.member).collect::<Vec<_>>(), [true, true, false]);
     assert!(info.replicas.iter().all(|replica| replica.state == "CLOSED"));
@@ -389,7 +404,7 @@ async fn a_container_that_takes_writes_closes_once_a_member_lost_it_with_a_disk(
         node.report(container, ReplicaState::Open, 1).await;
     }
     nodes[1].report(container, ReplicaState::Deleted, 0).await;
-    until("it takes no more", || async { om.container(container).await.state != "OPEN" }).await;
+    until("the container is no longer OPEN", || async { om.container(container).await.state != "OPEN" }).await;
     scm.stop().await;
 }
 
@@ -402,17 +417,21 @@ async fn a_full_container_closes_and_so_do_those_of_a_restarted_node() {
     let second = om.allocate(1).await.unwrap()[0].container;
     assert_ne!(first, second);
     nodes[0].report(first, ReplicaState::Open, 64 << 20).await;
-    until("a full one closes", || async { om.container(first).await.state == "CLOSING" }).await;
+    until("the full container starts closing", || async { om.container(first).await.state == "CLOSING" }).await;
     let [one, two, three] = nodes;
     drop(three);
     let three = Datanode::join(scm.address(), 3, 2).await;
-    assert_eq!(om.container(second).await.state, "CLOSING", "closed before the node counts again");
+    assert_eq!(
+        om.container(second).await.state,
+        "CLOSING",
+        "the container starts closing before the restarted datanode is used"
+    );
     let mut nodes = [one, two, three];
     let _beating = beating(&nodes);
     for node in &mut nodes {
         node.close(&[first, second]).await;
     }
-    until("all closed", || async {
+    until("both containers are CLOSED", || async {
         om.container(first).await.state == "CLOSED" && om.container(second).await.state == "CLOSED"
     })
     .await;
@@ -437,25 +456,27 @@ async fn deletes_go_to_every_member_until_each_answered() {
     let left = || deleted_block::scan(&scm.store, 0).unwrap().count();
     nodes[0].answer(1).await;
     nodes[1].answer(1).await;
-    until("two answers are in", || async { scm.scm.deletes.lock().answers(1).len() == 2 }).await;
-    until("and were looked at", || async { scm.scm.deletes.lock().in_flight() == 1 }).await;
-    // The third does not answer: its stream breaks, it returns and is asked again. So does one that answered, which is not asked again.
+    until("two datanodes have acknowledged", || async { scm.scm.deletes.lock().answers(1).len() == 2 }).await;
+    until("the deleter has processed the acknowledgments", || async { scm.scm.deletes.lock().in_flight() == 1 }).await;
+    // The third datanode reconnects without having acknowledged, and receives the delete again. The first one also
+    // reconnects, but has acknowledged and does not receive it again.
     let [one, two, three] = nodes;
     drop((one, three));
     let mut one = Datanode::join(scm.address(), 1, 2).await;
     let mut three = Datanode::join(scm.address(), 3, 2).await;
-    let asked =
-        tokio::time::timeout(Duration::from_secs(5), three.deletion()).await.expect("at once, not at the next review");
+    let asked = tokio::time::timeout(Duration::from_secs(5), three.deletion())
+        .await
+        .expect("the delete is resent on reconnect, not at the next periodic check");
     assert_eq!(asked.transaction, 1);
-    assert_eq!(left(), 1, "kept until all answered");
+    assert_eq!(left(), 1, "the transaction is kept until all members acknowledge it");
     three.answer(1).await;
-    until("the log is empty", || async { left() == 0 }).await;
-    // A member dropped from the container is not waited for.
+    until("the deletion log is empty", || async { left() == 0 }).await;
+    // The SCM does not wait for a member that was dropped from the container.
     om.delete(7, container, 4, 1).await.unwrap();
-    assert_eq!(one.deletion().await.transaction, 2, "the first was answered before");
+    assert_eq!(one.deletion().await.transaction, 2, "the first transaction was already acknowledged");
     one.answer(2).await;
     two.answer(2).await;
-    until("both answers are in", || async { scm.scm.deletes.lock().answers(2).len() == 2 }).await;
+    until("both datanodes have acknowledged", || async { scm.scm.deletes.lock().answers(2).len() == 2 }).await;
     assert_eq!(left(), 1);
     om.report_failed(container, 1, &[3]).await.unwrap();
     crate::execute::deleter::turn(&scm.scm, true).await.unwrap();
@@ -463,7 +484,7 @@ async fn deletes_go_to_every_member_until_each_answered() {
     scm.stop().await;
 }
 
-/// The members that were told do not answer, and others took their place: nobody's answer brings that up.
+/// No member acknowledges the delete, so no acknowledgment makes the deleter notice that the membership has changed.
 #[tokio::test]
 async fn deletes_that_nobody_answered_go_to_those_who_became_members_since() {
     let scm = start(config(), None).await;
@@ -499,20 +520,21 @@ async fn a_silent_node_goes_stale_then_dead_and_its_containers_go_on_without_it(
     let container = om.allocate(1).await.unwrap()[0].container;
     let beating = beating(&nodes[..2]);
     let health = || async { om.nodes().await.into_iter().map(|node| node.health).collect::<Vec<_>>() };
-    until("STALE", || async { health().await == ["HEALTHY", "HEALTHY", "STALE"] }).await;
+    until("the third datanode is STALE", || async { health().await == ["HEALTHY", "HEALTHY", "STALE"] }).await;
     let degraded = om.allocate(1).await.unwrap();
     assert!(degraded.iter().all(|range| range.replicas.len() == 2 && range.container != container));
-    until("DEAD", || async { health().await == ["HEALTHY", "HEALTHY", "DEAD"] }).await;
-    until("dropped", || async { om.container(container).await.epoch == 2 }).await;
+    until("the third datanode is DEAD", || async { health().await == ["HEALTHY", "HEALTHY", "DEAD"] }).await;
+    until("the DEAD datanode is dropped from the container", || async { om.container(container).await.epoch == 2 })
+        .await;
     let info = om.container(container).await;
     assert_eq!((&info.state[..], info.members.len()), ("CLOSING", 2));
-    // What it had was forgotten.
+    // The SCM has discarded the DEAD datanode's replicas, so it requests a full report.
     nodes[2].send(empty_report()).await;
     while !matches!(nodes[2].command().await, node_command::Command::FullReport(_)) {}
     let _all = self::beating(&nodes);
-    until("back", || async { health().await == ["HEALTHY", "HEALTHY", "HEALTHY"] }).await;
+    until("all datanodes are HEALTHY again", || async { health().await == ["HEALTHY", "HEALTHY", "HEALTHY"] }).await;
     let id = degraded[0].container;
-    until("a degraded one closes once there are three", || async { om.container(id).await.state != "OPEN" }).await;
+    until("the degraded container closes", || async { om.container(id).await.state != "OPEN" }).await;
     drop(beating);
     scm.stop().await;
 }
@@ -528,7 +550,7 @@ async fn a_node_that_lost_its_replica_is_given_another_although_it_has_an_empty_
     for node in &mut nodes[..2] {
         node.close(&[container]).await;
     }
-    // Told to delete blocks of a container that it had lost, and then to close it.
+    // The third datanode lost its replica, and then created a placeholder for a delete command and a close command.
     let left = wire::ContainerReplicaReport {
         container,
         state: ReplicaState::Closed as i32,
@@ -543,7 +565,7 @@ async fn a_node_that_lost_its_replica_is_given_another_although_it_has_an_empty_
         }
     };
     let sources: BTreeSet<u8> = copy.sources.iter().map(|source| source.datanode[0]).collect();
-    assert_eq!((copy.container, sources), (container, BTreeSet::from([1, 2])), "it is no source itself");
+    assert_eq!((copy.container, sources), (container, BTreeSet::from([1, 2])), "the placeholder is not a source");
     scm.stop().await;
 }
 
@@ -551,7 +573,7 @@ async fn a_node_that_lost_its_replica_is_given_another_although_it_has_an_empty_
 async fn a_node_that_is_fuller_than_others_gives_replicas_away() {
     let scm = start(Config { replication_interval: TimeSpan::millis(20), ..config() }, None).await;
     let mut nodes = Vec::from(three_nodes(&scm).await);
-    // Three quarters of its disk are taken, and half of the others'.
+    // The first datanode is 75 % full, and the others are 50 % full.
     nodes[0].available = 1 << 38;
     let om = scm.om();
     let container = om.allocate(1).await.unwrap()[0].container;
@@ -561,14 +583,14 @@ async fn a_node_that_is_fuller_than_others_gives_replicas_away() {
     for node in &mut nodes {
         node.close(&[container]).await;
     }
-    let node_command::Command::Replicate(copy) = empty.command().await else { panic!("another command") };
+    let node_command::Command::Replicate(copy) = empty.command().await else { panic!("expected a Replicate command") };
     assert_eq!((copy.container, copy.sources.len()), (container, 3));
     empty.report(container, ReplicaState::Closed, 5).await;
     let members = || async {
         let members = om.container(container).await.members;
         members.iter().map(|member| member.datanode[0]).collect::<BTreeSet<u8>>()
     };
-    until("it takes the place of the full one", || async { members().await == BTreeSet::from([2, 3, 4]) }).await;
+    until("the new datanode replaces the full one", || async { members().await == BTreeSet::from([2, 3, 4]) }).await;
     let removed = nodes[0].command().await;
     assert!(matches!(removed, node_command::Command::DeleteReplica(gone) if gone.container == container));
     scm.stop().await;
@@ -587,9 +609,9 @@ async fn while_the_replication_manager_is_stopped_containers_close_and_are_count
 
     let scm = start(config(), Some(store)).await;
     let (om, admin) = (scm.om(), scm.client(Identity::User("root".into())));
-    assert!(admin.replication().await.stopped, "also after a restart");
+    assert!(admin.replication().await.stopped, "the setting survives a restart");
     let mut nodes = three_nodes(&scm).await;
-    until("blocks are handed out", || async { om.allocate(1).await.is_ok() }).await;
+    until("allocation succeeds", || async { om.allocate(1).await.is_ok() }).await;
     let _beating = beating(&nodes);
     let leave =
         wire::SetNodeOperation { nodes: vec![vec![1; 16].into()], operation: "DECOMMISSIONING".into(), until_ms: 0 };
@@ -597,12 +619,16 @@ async fn while_the_replication_manager_is_stopped_containers_close_and_are_count
     for node in &mut nodes {
         node.close(&[1, 2]).await;
     }
-    // A look sends its commands before its report is seen.
-    until("copies are missed", || async { admin.replication().await.under_replicated == 2 }).await;
+    // A scan sends its commands before it publishes its report, so any replication task would be visible by now.
+    until("both containers are under-replicated", || async { admin.replication().await.under_replicated == 2 }).await;
     assert_eq!(admin.replication().await.copying, 0);
     let leaving = || async { om.nodes().await.remove(0) };
     let found = leaving().await;
-    assert_eq!((&found.operation[..], found.containers_left), ("DECOMMISSIONING", 2), "it waits");
+    assert_eq!(
+        (&found.operation[..], found.containers_left),
+        ("DECOMMISSIONING", 2),
+        "decommissioning does not progress"
+    );
     assert_eq!((found.containers_at_first, found.bytes_at_first), (2, 10));
     let waits = |node: wire::NodeInfo| {
         let one = |wait: wire::Wait| (wait.reason, wait.needs_admin, wait.containers, wait.some);
@@ -612,9 +638,13 @@ async fn while_the_replication_manager_is_stopped_containers_close_and_are_count
     assert!(admin.balancer(wire::ContainerBalancerStatus::default()).await.replication_stopped);
 
     admin.set_repair(true).await.unwrap();
-    assert_eq!(waits(leaving().await), [("NO_DATANODE".into(), true, 2, vec![1, 2])], "it says that it cannot end");
+    assert_eq!(
+        waits(leaving().await),
+        [("NO_DATANODE".into(), true, 2, vec![1, 2])],
+        "the SCM reports that decommissioning cannot finish"
+    );
     let mut spare = Datanode::join(scm.address(), 4, 1).await;
-    let node_command::Command::Replicate(copy) = spare.command().await else { panic!("another command") };
+    let node_command::Command::Replicate(copy) = spare.command().await else { panic!("expected a Replicate command") };
     assert_eq!(copy.container, 1);
     assert!(!admin.replication().await.stopped);
     scm.stop().await;
@@ -624,7 +654,7 @@ async fn while_the_replication_manager_is_stopped_containers_close_and_are_count
 async fn admins_start_and_stop_the_balancer_and_see_first_what_it_would_move() {
     let scm = start(Config { replication_interval: TimeSpan::millis(20), balancer: false, ..config() }, None).await;
     let mut nodes = Vec::from(three_nodes(&scm).await);
-    // Three quarters of its disk are taken, and half of the others': the mean is 56.25 %.
+    // The first datanode is 75 % full and the others are 50 % full, so the mean of the four is 56.25 %.
     nodes[0].available = 1 << 38;
     let (om, admin) = (scm.om(), scm.client(Identity::User("root".into())));
     let container = om.allocate(1).await.unwrap()[0].container;
@@ -636,32 +666,35 @@ async fn admins_start_and_stop_the_balancer_and_see_first_what_it_would_move() {
     }
     let plan = |threshold| wire::ContainerBalancerStatus { plan: true, threshold };
     until("a move is planned", || async { !admin.balancer(plan(None)).await.planned.is_empty() }).await;
-    until("all was looked at", || async { admin.replication().await.healthy == 1 }).await;
+    until("the container is checked", || async { admin.replication().await.healthy == 1 }).await;
     let report = admin.balancer(plan(None)).await;
     assert_eq!((report.running, report.threshold, report.moving.len(), report.datanodes), (false, 0.1, 0, 4));
     assert_eq!((report.fullest, report.emptiest, report.mean), (0.75, 0.5, 0.5625));
     let ends = |moved: &wire::ReplicaMove| [&moved.from, &moved.to].map(|at| at.as_ref().unwrap().datanode[0]);
     assert_eq!((report.planned[0].container, ends(&report.planned[0])), (container, [1, 4]));
-    assert_eq!(admin.balancer(plan(Some(0.2))).await.planned, [], "it is not as much fuller");
+    assert_eq!(admin.balancer(plan(Some(0.2))).await.planned, [], "no datanode exceeds the higher threshold");
 
     for threshold in [0.0, 0.009, 1.01, f64::NAN] {
         let error = admin.set_balancer(true, Some(threshold)).await.unwrap_err();
-        assert_eq!(error.message, "the balancer's threshold must be 1 to 100 %");
+        assert_eq!(error.message, "the balancer's threshold must be between 1 and 100 %");
     }
     admin.set_balancer(true, Some(0.15)).await.unwrap();
-    let node_command::Command::Replicate(copy) = empty.command().await else { panic!("another command") };
-    assert_eq!(copy.container, container, "the first that it is told");
+    let node_command::Command::Replicate(copy) = empty.command().await else { panic!("expected a Replicate command") };
+    assert_eq!(copy.container, container, "the first command is the planned move");
     let status = wire::ContainerBalancerStatus::default();
-    until("it is under way", || async { admin.balancer(status).await.moving == report.planned }).await;
-    assert_eq!(admin.balancer(plan(None)).await.planned, [], "one replica of a container at a time");
+    until("the move is in progress", || async { admin.balancer(status).await.moving == report.planned }).await;
+    assert_eq!(admin.balancer(plan(None)).await.planned, [], "only one replica of a container moves at a time");
 
-    // What is under way ends.
+    // A move that is in progress finishes after the balancer is stopped.
     admin.set_balancer(false, None).await.unwrap();
     empty.report(container, ReplicaState::Closed, 5).await;
-    until("it is moved", || async { om.container(container).await.members.iter().any(|at| at.datanode[0] == 4) }).await;
+    until("the replica has moved", || async {
+        om.container(container).await.members.iter().any(|at| at.datanode[0] == 4)
+    })
+    .await;
     let report = admin.balancer(status).await;
-    assert_eq!((report.running, report.threshold), (false, 0.1), "as the settings say");
-    until("it is counted", || async { admin.balancer(status).await.moved == 1 }).await;
+    assert_eq!((report.running, report.threshold), (false, 0.1), "the configured threshold applies again");
+    until("the move is counted", || async { admin.balancer(status).await.moved == 1 }).await;
     scm.stop().await;
 }
 
@@ -679,7 +712,7 @@ async fn after_a_restart_reported_containers_are_waited_for_and_corrupt_blocks_a
         let id = ozone_common::id::ContainerId::new(id).unwrap();
         crate::tables::container::get(store, id).unwrap().unwrap().reported
     };
-    until("it is known to exist", || async { reported(&scm.store, container) }).await;
+    until("the container is recorded as reported", || async { reported(&scm.store, container) }).await;
     assert!(!reported(&scm.store, unused));
     let store = scm.store.clone();
     scm.stop().await;
@@ -687,15 +720,15 @@ async fn after_a_restart_reported_containers_are_waited_for_and_corrupt_blocks_a
     let scm = start(config(), Some(store)).await;
     let om = scm.om();
     let node = Datanode::join(scm.address(), 1, 1).await;
-    until("the node counts", || async { om.nodes().await[0].health == "HEALTHY" }).await;
+    until("the datanode is HEALTHY", || async { om.nodes().await[0].health == "HEALTHY" }).await;
     let Ok(scm_response::Op::SafeMode(mode)) = om.call(scm_request::Op::SafeModeStatus(wire::SafeModeStatus {})).await
     else {
-        panic!("no answer")
+        panic!("expected a SafeMode response")
     };
     assert!(mode.in_safe_mode);
     assert_eq!(
         mode.rules[1].status, "0 of 1 containers have a replica reported, 1 needed",
-        "the unused one is not waited for"
+        "safe mode does not wait for the unused container"
     );
     let mut node = node;
     node.report(container, ReplicaState::Open, 1).await;
@@ -708,7 +741,7 @@ async fn after_a_restart_reported_containers_are_waited_for_and_corrupt_blocks_a
     until("safe mode ends", || async { !in_safe_mode().await }).await;
     let corrupt = vec![wire::CorruptBlock { block: container << 24 | 1, what: "window 3".into() }; 2];
     node.send(NodeReport { corrupt, ..empty_report() }).await;
-    until("counted once", || async { om.nodes().await[0].corrupt_blocks == 1 }).await;
+    until("the corrupt block is counted once", || async { om.nodes().await[0].corrupt_blocks == 1 }).await;
     let text = str::to_owned;
     for (state, of_type, replication, expected) in [
         ("open", "", "", (1, true, container)),
@@ -752,7 +785,7 @@ async fn on_its_log_containers_blocks_and_deletes_survive_kill_and_restart() {
     };
     let stop = async |handle: Handle, shutdown: CancellationToken| {
         shutdown.cancel();
-        tokio::time::timeout(DEADLINE, handle.join()).await.expect("it stops").unwrap();
+        tokio::time::timeout(DEADLINE, handle.join()).await.expect("timed out waiting for the SCM to stop").unwrap();
     };
     let locals = |ranges: &[ozone_proto::common::v1::BlockRange]| -> BTreeSet<(u64, u32)> {
         ranges.iter().flat_map(|r| (r.first_local..r.first_local + r.count).map(|local| (r.container, local))).collect()
@@ -776,17 +809,17 @@ async fn on_its_log_containers_blocks_and_deletes_survive_kill_and_restart() {
         let _beating = beating(&nodes);
         let found = om.container(container).await;
         assert_eq!((found.epoch, found.members.len()), (epoch, 2), "{}", folder.display());
-        // Every container known must be reported before safe mode ends.
+        // Report every container, so that safe mode ends.
         for node in &mut nodes {
             for id in given.iter().map(|(id, _)| *id).collect::<BTreeSet<_>>() {
                 node.report(id, ReplicaState::Open, 5).await;
             }
         }
         let mut again = None;
-        until("blocks are handed out", || async { om.allocate(10).await.is_ok() }).await;
+        until("allocation succeeds", || async { om.allocate(10).await.is_ok() }).await;
         for _ in 0..5 {
             let more = locals(&om.allocate(10).await.unwrap());
-            assert!(more.is_disjoint(&given), "no block is handed out twice");
+            assert!(more.is_disjoint(&given), "no block id is allocated twice");
             again = again.max(more.last().copied());
         }
         assert!(again.is_some());

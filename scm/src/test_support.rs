@@ -1,4 +1,4 @@
-//! What tests of a running SCM share: its settings, the OM as a caller, a datanode's registration.
+//! Helpers for tests of a running SCM: its settings, an RPC client, and datanode registration.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -42,11 +42,11 @@ pub(crate) fn config() -> Config {
     }
 }
 
-/// Somebody who calls the SCM.
+/// A test client that calls the SCM as the OM or as a user.
 #[derive(Clone)]
 pub(crate) struct Caller {
     session: SessionClient,
-    /// How long it waits for an answer.
+    /// Timeout of each call.
     pub patience: Duration,
 }
 
@@ -126,7 +126,7 @@ impl Caller {
 pub(crate) async fn until<F: Future<Output = bool>>(what: &str, mut holds: impl FnMut() -> F) {
     let deadline = tokio::time::Instant::now() + DEADLINE;
     while !holds().await {
-        assert!(tokio::time::Instant::now() < deadline, "waited in vain: {what}");
+        assert!(tokio::time::Instant::now() < deadline, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -137,7 +137,7 @@ pub(crate) fn registration(n: u8, incarnation: u8, secret: &ClusterSecret) -> wi
     register(address, incarnation, secret)
 }
 
-/// How a datanode at `address` introduces itself.
+/// Returns the registration message of a datanode at `address`.
 pub(crate) fn register(address: NodeAddress, incarnation: u8, secret: &ClusterSecret) -> wire::Register {
     let env = Env::system();
     let mut nonce = [0; 16];
@@ -164,7 +164,7 @@ pub(crate) fn register(address: NodeAddress, incarnation: u8, secret: &ClusterSe
     }
 }
 
-/// Opens a heartbeat stream whose first report is full and empty.
+/// Opens a heartbeat stream whose first message is a full report without replicas.
 pub(crate) async fn open(
     address: SocketAddr,
     register: wire::Register,
@@ -172,10 +172,10 @@ pub(crate) async fn open(
     open_with(address, NodeReport { register: Some(register), full: true, ..empty_report() }).await
 }
 
-/// LIMIT: reports that wait for a stream, as of the real datanode.
+/// LIMIT: maximum number of reports queued for a stream, as in the real datanode.
 const REPORTS_MAX: usize = 2;
 
-/// Opens a heartbeat stream.
+/// Opens a heartbeat stream and sends `first` on it.
 pub(crate) async fn open_with(
     address: SocketAddr,
     first: NodeReport,

@@ -1,4 +1,6 @@
-//! Who stands where and holds what: a function of numbers, so that datanodes and the SCM's records agree without asking each other.
+//! The layout of the simulated cluster: the rack of each datanode and the datanodes of each container.
+//!
+//! Both are computed from ids, so the simulated datanodes and the SCM's records agree without communicating.
 
 use bytes::Bytes;
 use ozone_common::id::{ContainerId, DatanodeId};
@@ -7,27 +9,28 @@ use ozone_proto::common::v1::{Media, NodeAddress};
 use ozone_proto::scm::v1::{ContainerReplicaReport, DiskVolumeReport, ReplicaState};
 use ozone_scm::tables::container::{Container, ContainerState};
 
-/// Of so many containers one is erasure-coded.
+/// One in this many containers is erasure-coded.
 const CODED_EVERY: u64 = 100;
-/// Replicas of so many containers: 99 of three and one of nine.
+/// Number of replicas per 100 containers: 99 containers have three replicas, and one has nine shards.
 const REPLICAS_OF_HUNDRED: u64 = 99 * 3 + 9;
-/// Bytes of a replica: so that the limit on the number of copies at a time holds before the one on their bytes.
+/// Size of a replica in bytes. It is small enough that replication is limited by the number of concurrent tasks rather
+/// than by their total size.
 pub const REPLICA_BYTES: u64 = 200 << 20;
-/// Blocks that each container handed out.
+/// Number of blocks allocated in each container.
 pub const BLOCKS: u32 = 1000;
 
-/// A cluster whose racks are alike.
+/// A cluster of equally sized racks.
 #[derive(Clone, Copy, Debug)]
 pub struct Cluster {
-    /// At least ten, and ten or forty: members are apart by 1, 3, 7 or 9 racks.
+    /// Number of racks, either 10 or 40. A container's members are 1, 3, 7 or 9 racks apart, so no two share a rack.
     pub racks: usize,
-    /// Datanodes of a rack.
+    /// Number of datanodes per rack.
     pub rack_size: usize,
-    /// CLOSED ones.
+    /// Number of CLOSED containers.
     pub containers: u64,
 }
 
-/// Scatters numbers (the finisher of SplitMix64).
+/// Hashes a number with the SplitMix64 finalizer.
 const fn scatter(n: u64) -> u64 {
     let n = n.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let n = (n ^ (n >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -36,7 +39,7 @@ const fn scatter(n: u64) -> u64 {
 }
 
 impl Cluster {
-    /// With so many datanodes and replicas, or a few less.
+    /// Creates a cluster with the given numbers of datanodes and replicas, rounded down to fit the layout.
     pub fn new(datanodes: usize, replicas: u64) -> Self {
         let racks = if datanodes >= 400 { 40 } else { 10 };
         Self { racks, rack_size: (datanodes / racks).max(1), containers: replicas * 100 / REPLICAS_OF_HUNDRED }
@@ -52,12 +55,12 @@ impl Cluster {
 
     pub fn replication(id: u64) -> Replication {
         match id.is_multiple_of(CODED_EVERY) {
-            true => "rs-6-3-1024k".parse().expect("a scheme"),
+            true => "rs-6-3-1024k".parse().expect("the erasure coding scheme is valid"),
             false => Replication::THREE,
         }
     }
 
-    /// The datanodes that hold a container, each in another rack.
+    /// Returns the datanodes that store a container. Each is in a different rack.
     pub fn members(&self, id: u64) -> impl Iterator<Item = usize> + use<> {
         let Self { racks, rack_size, .. } = *self;
         let (first, apart) = (scatter(id) as usize, [1, 3, 7, 9][(id % 4) as usize]);
@@ -67,7 +70,7 @@ impl Cluster {
         })
     }
 
-    /// The SCM's record of a container.
+    /// Returns the SCM's record of a container.
     pub fn record(&self, id: ContainerId) -> Container {
         Container {
             id,
@@ -85,7 +88,7 @@ impl Cluster {
         }
     }
 
-    /// The containers of each datanode, with its place among the members of each.
+    /// Returns each datanode's replicas as pairs of container id and 1-based position among the container's members.
     pub fn holdings(&self) -> Vec<Vec<(u32, u8)>> {
         let mut holdings = vec![Vec::new(); self.datanodes()];
         for id in 1..=self.containers {
@@ -104,7 +107,7 @@ impl Cluster {
         }
     }
 
-    /// For `scm.topology_table`.
+    /// Returns the contents of the `scm.topology_table` file.
     pub fn topology(&self) -> String {
         (0..self.datanodes()).map(|n| format!("{} /rack-{}\n", self.address(n).host, self.rack(n))).collect()
     }
@@ -114,12 +117,13 @@ pub fn datanode_id(datanode: usize) -> DatanodeId {
     DatanodeId::from_bytes((datanode as u128 + 1).to_be_bytes())
 }
 
-/// The datanode of an id made by [`datanode_id`].
+/// Returns the number of the datanode whose id was created by [`datanode_id`].
 pub fn datanode_number(id: &[u8]) -> usize {
-    u128::from_be_bytes(id.try_into().expect("16 bytes")) as usize - 1
+    u128::from_be_bytes(id.try_into().expect("a datanode id has 16 bytes")) as usize - 1
 }
 
-/// A replica as its datanode reports it. All copies of a container are alike; shards differ.
+/// Returns a datanode's report of one replica. All full replicas of a container have the same digest, and each shard
+/// has its own.
 pub fn replica(id: u64, place: u32, state: ReplicaState, used: u64) -> ContainerReplicaReport {
     let shard = Cluster::replication(id).scheme().map_or(0, |_| place.into());
     let digest = [id, shard, scatter(id), scatter(id ^ shard << 32)].map(u64::to_be_bytes).concat();
@@ -135,7 +139,7 @@ pub fn replica(id: u64, place: u32, state: ReplicaState, used: u64) -> Container
     }
 }
 
-/// Twelve disks of 16 TiB, a little more than half full.
+/// Returns reports of twelve 16 TiB disks that are slightly more than half full.
 pub fn disks(datanode: usize) -> Vec<DiskVolumeReport> {
     let disk = |n: u8| DiskVolumeReport {
         volume: vec![n; 16].into(),

@@ -1,4 +1,4 @@
-//! A datanode as the SCM sees it: reports as the real one does and obeys, with nothing behind it.
+//! A simulated datanode. It sends the same reports as a real one and acknowledges commands, but stores no data.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -15,36 +15,37 @@ use tokio::time::{Instant, sleep_until};
 use crate::cluster::{Cluster, REPLICA_BYTES, datanode_id, disks, replica};
 use crate::test_support::{open_with, register};
 
-/// What is written to each open replica between two heartbeats; the real datanode tells of as much.
+/// Bytes written to each open replica between two heartbeats. A real datanode also reports growth in steps of this
+/// size.
 const WRITTEN: u64 = 16 << 20;
-/// Containers in a message of a full report, as of the real datanode,
+/// Number of containers in one message of a full report, as in the real datanode.
 const PART: usize = 1024;
-/// and changes that come together are told together, as the real datanode does.
+/// Changes within this interval are batched into one report, as in the real datanode.
 const GATHER: Duration = Duration::from_millis(10);
 
-/// What all datanodes share.
+/// State shared by all simulated datanodes.
 pub struct World {
     pub cluster: Cluster,
     pub scm: SocketAddr,
     pub secret: ClusterSecret,
     pub heartbeat: Duration,
-    /// How long a copy takes.
+    /// Time that one replication task takes.
     pub copy_time: Duration,
     /// Open containers of each datanode, with the bytes written to them.
     pub open: Vec<Mutex<BTreeMap<u64, u64>>>,
-    /// Copies asked for.
+    /// Number of replication commands received.
     pub copies: AtomicU64,
-    /// Replicas removed.
+    /// Number of replicas removed.
     pub removed: AtomicU64,
-    /// Delete transactions answered.
+    /// Number of delete transactions acknowledged.
     pub deletes: AtomicU64,
 }
 
-/// Runs until it is dropped. Comes again where its stream ends.
+/// Runs one datanode until the future is dropped. Reconnects whenever the heartbeat stream ends.
 pub async fn run(world: Arc<World>, datanode: usize, mut holds: Vec<(u32, u8)>) {
     loop {
         if let Err(error) = stream(&world, datanode, &mut holds).await {
-            eprintln!("datanode {datanode}: {error}");
+            eprintln!("heartbeat stream of datanode {datanode} failed: {error}");
         }
         tokio::time::sleep(world.heartbeat).await;
     }
@@ -64,7 +65,7 @@ async fn stream(world: &World, datanode: usize, holds: &mut Vec<(u32, u8)>) -> R
     let register = register(world.cluster.address(datanode), 1, &world.secret);
     let (up, mut down) = open_with(world.scm, NodeReport { register: Some(register), ..part(0) }).await?;
     for from in (PART..holds.len()).step_by(PART) {
-        // Made once there is room for it: all at once they would fill this process's memory.
+        // Build each part only when the channel has capacity. All parts at once would exhaust this process's memory.
         let Ok(place) = up.reserve().await else { return Ok(()) };
         place.send(part(from));
     }
@@ -86,7 +87,8 @@ async fn stream(world: &World, datanode: usize, holds: &mut Vec<(u32, u8)>) -> R
             Some(Command::Replicate(copy)) => {
                 world.copies.fetch_add(1, Ordering::Relaxed);
                 let own = datanode_id(datanode);
-                // Only shards differ by place. A container that the load opened has copies, whatever its id.
+                // The position matters only for shards. Containers opened by `generate_load` have full replicas,
+                // whatever their id.
                 let place = copy.members.iter().position(|member| member[..] == own.as_bytes()[..]);
                 let place = place.filter(|_| !copy.scheme.is_empty());
                 copying.push_back((
@@ -108,8 +110,8 @@ async fn stream(world: &World, datanode: usize, holds: &mut Vec<(u32, u8)>) -> R
                 world.deletes.fetch_add(1, Ordering::Relaxed);
                 answers.insert(delete.transaction);
             }
-            Some(Command::Refused(refused)) => panic!("datanode {datanode} is refused: {}", refused.reason),
-            // Nothing here is to be packed.
+            Some(Command::Refused(refused)) => panic!("the SCM rejected datanode {datanode}: {}", refused.reason),
+            // The benchmark has no containers to pack, and the other commands need no action.
             Some(Command::Registered(_) | Command::FullReport(_) | Command::Pack(_) | Command::Marks(_)) => {}
             None => {
                 let now = Instant::now();
@@ -118,7 +120,7 @@ async fn stream(world: &World, datanode: usize, holds: &mut Vec<(u32, u8)>) -> R
                     holds.push((id as u32, place as u8));
                     news.push(replica(id, place, ReplicaState::Closed, REPLICA_BYTES));
                 }
-                // Any report is a heartbeat, as the real datanode's.
+                // Every report counts as a heartbeat, as in the real datanode.
                 next_beat = now + world.heartbeat;
                 if now >= next_growth {
                     next_growth = next_beat;

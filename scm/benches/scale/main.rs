@@ -1,14 +1,16 @@
-//! The real SCM, a group of one, with as many datanodes and replicas as large users have: what it costs when all is well, after a restart, and when a rack is lost.
+//! Scale benchmark for a single-member SCM with as many datanodes and replicas as a large cluster has.
 //!
-//! `cargo bench -p ozone-scm --bench scale -- [DATANODES [REPLICAS]]`. The SCM is a process of its own; datanodes are simulated in this one and speak to it over real connections.
-//! `cargo test` runs a small one.
+//! It measures the SCM's CPU and memory use after a restart, in the steady state, and after the loss of a rack. The SCM
+//! runs in its own process. The datanodes are simulated in this process and use real connections.
+//!
+//! Run it with `cargo bench -p ozone-scm --bench scale -- [DATANODES [REPLICAS]]`. `cargo test` runs a small version.
 
-#![allow(missing_docs, reason = "a program")]
+#![allow(missing_docs, reason = "a benchmark has no public API")]
 
 mod cluster;
 mod datanode;
 mod process;
-#[expect(dead_code, reason = "this needs a part of it")]
+#[expect(dead_code, reason = "the benchmark uses only some of the test helpers")]
 #[path = "../../src/test_support.rs"]
 mod test_support;
 
@@ -34,23 +36,28 @@ use test_support::{Caller, secret};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Allocations of the OM, a second.
+/// Number of allocation requests that the simulated OM sends per second.
 const ALLOCATIONS: u32 = 10;
-/// Containers of which the OM deletes blocks, a second.
+/// Number of containers in which the simulated OM deletes blocks per second.
 const DELETES: u64 = 1000;
-/// For what takes minutes at most.
+/// Timeout for each phase of the benchmark. A phase normally takes a few minutes at most.
 const PATIENCE: Duration = Duration::from_secs(900);
 
 fn runtime(name: &str, threads: usize) -> Runtime {
-    Builder::new_multi_thread().worker_threads(threads).thread_name(name).enable_all().build().expect("threads")
+    Builder::new_multi_thread()
+        .worker_threads(threads)
+        .thread_name(name)
+        .enable_all()
+        .build()
+        .expect("failed to build the runtime")
 }
 
-/// How long it runs while all is well, and after how long it gives up datanodes.
+/// Returns the length of the steady-state phase, and the time without heartbeats after which a datanode is DEAD.
 fn times(is_measured: bool) -> [Duration; 2] {
     (if is_measured { [20_000, 30_000] } else { [2000, 2000] }).map(Duration::from_millis)
 }
 
-/// The SCM's settings.
+/// Returns the SCM's settings.
 fn config(folder: &Path, is_measured: bool) -> config::Config {
     let [heartbeat, stale] = if is_measured { [1000, 15_000] } else { [200, 1000] };
     let [_, dead] = times(is_measured);
@@ -66,22 +73,22 @@ fn config(folder: &Path, is_measured: bool) -> config::Config {
     }
 }
 
-/// Asks until it holds; gives the seconds that it took.
+/// Polls `condition` until it is true, and returns the elapsed seconds. Panics after `limit`.
 async fn until(what: &str, limit: Duration, mut holds: impl AsyncFnMut() -> bool) -> f64 {
     let started = Instant::now();
     while !holds().await {
-        assert!(started.elapsed() < limit, "waited in vain: {what}");
+        assert!(started.elapsed() < limit, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     started.elapsed().as_secs_f64()
 }
 
-/// The OM of a busy cluster: blocks for new data, and deletes.
+/// Simulates the OM of a busy cluster, which allocates blocks for new data and deletes old blocks.
 async fn load(world: Arc<World>, om: Caller) {
     let mut beats = tokio::time::interval(Duration::from_secs(1) / ALLOCATIONS);
     for turn in 0_u64.. {
         beats.tick().await;
-        for range in om.allocate(64).await.expect("blocks") {
+        for range in om.allocate(64).await.expect("failed to allocate blocks") {
             for member in range.replicas {
                 world.open[datanode_number(&member.datanode)].lock().entry(range.container).or_default();
             }
@@ -94,7 +101,7 @@ async fn load(world: Arc<World>, om: Caller) {
             };
             let containers = (0..DELETES.min(world.cluster.containers / 10)).map(one).collect();
             let delete = wire::QueueDeletes { om_sequence: sequence, containers, marks: None };
-            om.call(scm_request::Op::QueueDeletes(delete)).await.expect("deletes are taken over");
+            om.call(scm_request::Op::QueueDeletes(delete)).await.expect("failed to queue deletes");
         }
     }
 }
@@ -114,29 +121,31 @@ fn main() {
         [] if is_measured => (1000, 20_000_000),
         [] => (40, 10_000),
     };
-    // Apart, so that the OM's calls do not wait for a thousand datanodes that make up their reports.
+    // Use separate runtimes, so that the OM's calls do not wait while a thousand datanodes build their reports.
     let outside = runtime("datanodes", 1);
     runtime("om", 1).block_on(run(Cluster::new(datanodes as usize, replicas), &outside, is_measured));
 }
 
 async fn run(cluster: Cluster, outside: &Runtime, is_measured: bool) {
     let [steady_for, dead] = times(is_measured);
-    let folder = tempfile::tempdir_in(".").expect("a folder");
+    let folder = tempfile::tempdir_in(".").expect("failed to create a temporary directory");
     let (env, settings) = (Env::system(), config(folder.path(), is_measured));
-    let table = settings.topology_table.as_ref().expect("it is set");
-    env.disk.write_atomic(table, cluster.topology().as_bytes()).expect("a table");
+    let table = settings.topology_table.as_ref().expect("the benchmark sets topology_table");
+    env.disk.write_atomic(table, cluster.topology().as_bytes()).expect("failed to write the topology table");
     let filling = Instant::now();
     let record = |id| cluster.record(id);
-    ozone_scm::bulk::fill(&settings, &secret(), &env, cluster.containers, record).await.expect("filled");
+    ozone_scm::bulk::fill(&settings, &secret(), &env, cluster.containers, record)
+        .await
+        .expect("failed to bulk-load containers");
     let holdings = cluster.holdings();
     let replicas: u64 = holdings.iter().map(|holds| holds.len() as u64).sum();
     let (datanodes, containers) = (cluster.datanodes(), cluster.containers);
     println!("{datanodes} datanodes in {} racks, {containers} containers, {replicas} replicas", cluster.racks);
-    println!("filled in {:.1} s", filling.elapsed().as_secs_f64());
+    println!("containers loaded in {:.1} s", filling.elapsed().as_secs_f64());
 
     let started = Instant::now();
     let scm = Scm::start(folder.path(), is_measured);
-    println!("SCM open after {:.1} s, {} MiB", started.elapsed().as_secs_f64(), scm.resident("VmRSS") >> 20);
+    println!("SCM started in {:.1} s, {} MiB", started.elapsed().as_secs_f64(), scm.resident("VmRSS") >> 20);
     let world = Arc::new(World {
         cluster,
         scm: scm.address,
@@ -152,7 +161,7 @@ async fn run(cluster: Cluster, outside: &Runtime, is_measured: bool) {
     let run = |(n, holds)| outside.spawn(datanode::run(world.clone(), n, holds));
     let mut running: Vec<JoinHandle<()>> = holdings.into_iter().enumerate().map(run).collect();
     let mut om = Caller::connect(vec![world.scm.to_string()], Identity::Role(PeerRole::Om, secret()));
-    // On a machine with other work a call may take longer than users would wait.
+    // On a loaded machine, a call can exceed the default timeout.
     om.patience = PATIENCE;
     let mut longest = Duration::ZERO;
     until("all replicas are reported", PATIENCE, async || {
@@ -162,48 +171,63 @@ async fn run(cluster: Cluster, outside: &Runtime, is_measured: bool) {
         nodes.iter().map(|node| u64::from(node.containers)).sum::<u64>() == replicas
     })
     .await;
-    println!("all told {:.1} s after the start, {:.1} CPU s", started.elapsed().as_secs_f64(), scm.cpu_seconds());
-    println!("until then a call took {:.1} s at most; {} MiB", longest.as_secs_f64(), scm.resident("VmRSS") >> 20);
+    println!(
+        "all replicas reported {:.1} s after startup, {:.1} CPU s",
+        started.elapsed().as_secs_f64(),
+        scm.cpu_seconds()
+    );
+    println!("slowest call until then: {:.1} s; {} MiB", longest.as_secs_f64(), scm.resident("VmRSS") >> 20);
     let report = async || om.replication().await;
-    let settled = until("all containers were looked at", PATIENCE, async || report().await.healthy >= containers).await;
-    println!("all containers looked at {settled:.1} s later, {:.1} CPU s", scm.cpu_seconds());
+    let settled = until("all containers are checked", PATIENCE, async || report().await.healthy >= containers).await;
+    println!("all containers checked {settled:.1} s later, {:.1} CPU s", scm.cpu_seconds());
 
     let loading = tokio::spawn(load(world.clone(), om.clone()));
     tokio::time::sleep(steady_for / 4).await;
     let (before, started) = (scm.cpu_seconds(), Instant::now());
     tokio::time::sleep(steady_for).await;
     let cores = (scm.cpu_seconds() - before) / started.elapsed().as_secs_f64();
-    println!("while all is well: {cores:.3} cores; {} deletes answered", world.deletes.load(Ordering::Relaxed));
+    println!(
+        "steady state: {cores:.3} cores; {} delete transactions acknowledged",
+        world.deletes.load(Ordering::Relaxed)
+    );
     let (now, most) = (scm.resident("VmRSS"), scm.resident("VmHWM"));
-    println!("{} MiB, {:.1} bytes a replica; at most {} MiB", now >> 20, now as f64 / replicas as f64, most >> 20);
+    println!("{} MiB, {:.1} bytes per replica; peak {} MiB", now >> 20, now as f64 / replicas as f64, most >> 20);
     loading.abort();
-    assert!(loading.await.expect_err("it runs for ever").is_cancelled(), "the OM was served");
+    assert!(
+        loading.await.expect_err("the load task never finishes").is_cancelled(),
+        "a call of the simulated OM failed"
+    );
 
     for datanode in running.drain(..cluster.rack_size) {
         datanode.abort();
     }
-    until("they are DEAD", dead * 2, async || {
+    until("the rack's datanodes are DEAD", dead * 2, async || {
         om.nodes().await.iter().filter(|node| node.health == "DEAD").count() == cluster.rack_size
     })
     .await;
     let (before, died) = (scm.cpu_seconds(), Instant::now());
     let since = || format!("{:.1} s, {:.1} CPU s", died.elapsed().as_secs_f64(), scm.cpu_seconds() - before);
     let copied = || world.copies.load(Ordering::Relaxed);
-    until("all that lost a replica are known", PATIENCE, async || {
+    until("the containers that lost a replica are found", PATIENCE, async || {
         let now = report().await;
-        // Nearly all, so that it is not over before it began: what is copied meanwhile counts on either side, or on both.
+        // Require 90 % of the lost replicas, so that the condition is not true before the SCM has started its scan. The
+        // sum is inexact: a container that is being replicated can count in either term, or in both.
         now.to_look_at == 0 && now.under_replicated + copied() >= lost * 9 / 10
     })
     .await;
-    println!("lost a rack: {lost} containers found and ranked after {}; {} copies begun by then", since(), copied());
-    until("all lost replicas are copied", PATIENCE, async || copied() >= lost).await;
-    println!("all copies handed out after {}", since());
-    until("all containers are whole", PATIENCE, async || {
+    println!(
+        "lost a rack: {lost} containers found and ranked after {}; {} replication tasks started by then",
+        since(),
+        copied()
+    );
+    until("replication has started for all lost replicas", PATIENCE, async || copied() >= lost).await;
+    println!("all replication tasks sent after {}", since());
+    until("all containers are healthy", PATIENCE, async || {
         let now = report().await;
         now.under_replicated + now.missing + now.over_replicated == 0 && now.healthy >= containers
     })
     .await;
-    println!("all whole after {}; at most {} MiB", since(), scm.resident("VmHWM") >> 20);
+    println!("all containers healthy after {}; peak {} MiB", since(), scm.resident("VmHWM") >> 20);
     running.iter().for_each(JoinHandle::abort);
     scm.stop();
 }

@@ -1,10 +1,11 @@
-//! A set of containers in some two bytes each: a datanode has thousands among millions.
+//! A compact set of container ids that needs about two bytes per id. A datanode stores thousands out of millions of
+//! containers.
 
 use std::collections::BTreeMap;
 
 use ozone_common::id::ContainerId;
 
-/// Ids that share all but their last 16 bits lie together, sorted.
+/// A set of container ids. Ids that differ only in their low 16 bits are stored together in one sorted vector.
 #[derive(Default, Debug)]
 pub struct IdSet {
     groups: BTreeMap<u32, Vec<u16>>,
@@ -16,12 +17,12 @@ const fn split(id: u64) -> (u32, u16) {
 }
 
 impl IdSet {
-    /// How many there are.
+    /// Returns the number of ids in the set.
     pub const fn len(&self) -> usize {
         self.count
     }
 
-    /// False where it was in.
+    /// Adds an id. Returns false if it was already in the set.
     pub fn insert(&mut self, id: ContainerId) -> bool {
         let (group, low) = split(id.get());
         let group = self.groups.entry(group).or_default();
@@ -31,7 +32,7 @@ impl IdSet {
         true
     }
 
-    /// False where it was not in.
+    /// Removes an id. Returns false if it was not in the set.
     pub fn remove(&mut self, id: ContainerId) -> bool {
         let (number, low) = split(id.get());
         let Some(group) = self.groups.get_mut(&number) else { return false };
@@ -44,9 +45,9 @@ impl IdSet {
         true
     }
 
-    /// Those from one on up to another, in order.
+    /// Returns the ids from `first` to `last` inclusive, in ascending order.
     pub fn range(&self, first: u64, last: u64) -> impl Iterator<Item = ContainerId> {
-        // Ids have 39 bits.
+        // Container ids have 39 bits, so clamping the bounds to 48 bits loses none.
         let [from, to] = [first, last].map(|id| split(id.min(u64::from(u32::MAX) << 16)).0);
         let groups = (first <= last).then(|| self.groups.range(from..=to)).into_iter().flatten();
         let ids = groups.flat_map(|(group, lows)| lows.iter().map(|low| u64::from(*group) << 16 | u64::from(*low)));

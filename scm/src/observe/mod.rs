@@ -1,4 +1,4 @@
-//! What is seen of datanodes: rebuilt from their reports after every start, never logged.
+//! The observed state of datanodes. It is rebuilt from their reports after every start, and never written to the log.
 
 pub mod full_report;
 mod id_set;

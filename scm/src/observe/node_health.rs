@@ -1,21 +1,21 @@
-//! HEALTHY, STALE, DEAD: a function of now and the last heartbeat.
+//! Derives a datanode's health (HEALTHY, STALE or DEAD) from the time since its last heartbeat.
 
 use std::fmt;
 use std::time::Duration;
 
-/// A node's health.
+/// The health of a datanode.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Health {
-    /// Heartbeats come.
+    /// Heartbeats arrive on time.
     Healthy,
-    /// Several were missed: nothing new is placed there.
+    /// The datanode has missed several heartbeats, and receives no new containers or blocks.
     Stale,
-    /// So many were missed that its replicas count as lost.
+    /// The datanode has missed so many heartbeats that its replicas count as lost.
     Dead,
 }
 
 impl Health {
-    /// Ozone's word for it.
+    /// Returns the name that Apache Ozone uses for this state.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Healthy => "HEALTHY",
@@ -31,16 +31,16 @@ impl fmt::Display for Health {
     }
 }
 
-/// After how much silence a node is what.
+/// The times without a heartbeat after which a datanode's health changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Intervals {
-    /// STALE from here on.
+    /// Time after which a datanode is STALE.
     pub stale: Duration,
-    /// DEAD from here on.
+    /// Time after which a datanode is DEAD.
     pub dead: Duration,
 }
 
-/// The health of a node silent for `silence`.
+/// Returns the health of a datanode whose last heartbeat arrived `since_heartbeat` ago.
 pub fn health(silence: Duration, intervals: &Intervals) -> Health {
     if silence >= intervals.dead {
         Health::Dead

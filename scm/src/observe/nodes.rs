@@ -1,4 +1,4 @@
-//! Datanodes that registered since start.
+//! The datanodes that have registered since this process started.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,50 +14,53 @@ use crate::plan::placement::Candidate;
 use crate::plan::spread::Place;
 use crate::tables::node::Node;
 
-/// LIMIT: corrupt blocks of a node that are remembered, so that each is logged once.
+/// LIMIT: maximum number of corrupt block ids stored per datanode to avoid logging a block twice.
 const CORRUPT_REMEMBERED_MAX: usize = 10_000;
 
-/// A datanode as seen.
+/// The observed state of one datanode.
 #[derive(Debug)]
 pub struct SeenNode {
-    /// One run of its process.
+    /// Identifies one run of the datanode's process.
     pub incarnation: [u8; 16],
-    /// Where it stands.
+    /// The datanode's rack and machine.
     pub place: Place,
-    /// Number of its stream; 0 = none now. A stream that was replaced no longer speaks for the node.
+    /// Number of the datanode's current heartbeat stream, or 0 if it has none. Reports on a replaced stream are
+    /// ignored.
     pub stream: u64,
-    /// Boot time of its last report.
+    /// The boot time at which the last report arrived.
     pub last_beat: Duration,
-    /// Suspect until then, in boot time, because a writer reported it.
+    /// The boot time until which the datanode is suspect because a writer reported a failure on it.
     pub suspect_until: Duration,
-    /// It told all that it holds since this SCM started.
+    /// Whether the datanode has completed a full report since this SCM started, or since it was last DEAD.
     pub reported: bool,
-    /// It told that over its present stream: what it told before may have changed since.
+    /// Whether it has completed a full report on its current stream. Reports from earlier streams may be out of date.
     pub speaks: bool,
-    /// How far it is with telling all once more.
+    /// The progress of the full report that the datanode is sending.
     pub telling: Progress,
-    /// It was silent for so long that what it told is forgotten: where it goes on over the same stream, it has to tell all again.
+    /// Whether the SCM discarded the datanode's replicas because it was DEAD. If the datanode resumes on the same
+    /// stream, the SCM must request a new full report.
     pub forgotten: bool,
-    /// Containers on their way to it, as of its last report; none once it is gone.
+    /// Containers that are being replicated to the datanode, as of its last report. Cleared when the datanode
+    /// disconnects or becomes DEAD.
     pub copying: Vec<ContainerId>,
-    /// Containers that it filled with the small blocks of others, lately.
+    /// Containers into which the datanode has recently packed the small blocks of other containers.
     pub packed: Vec<ContainerId>,
-    /// Its disk volumes, as of its last report.
+    /// The datanode's disk volumes, as of its last report.
     pub volumes: Vec<DiskVolumeReport>,
-    /// Corrupt blocks it reported since start.
+    /// Number of corrupt blocks that the datanode has reported since this SCM started.
     pub corrupt_blocks: u64,
     corrupt_logged: BTreeSet<BlockId>,
-    /// Health that was acted upon last.
+    /// The last health state that the SCM has handled.
     pub acted_on: Health,
 }
 
 impl SeenNode {
-    /// Its health at `now`.
+    /// Returns the datanode's health at boot time `now`.
     pub fn health(&self, now: Duration, intervals: &Intervals) -> Health {
         health(now.saturating_sub(self.last_beat), intervals)
     }
 
-    /// Counts a corrupt block; true where it is the first report of it.
+    /// Records a corrupt block. Returns true if this is the first report of the block.
     pub fn note_corrupt(&mut self, block: BlockId) -> bool {
         let fresh = !self.corrupt_logged.contains(&block);
         if fresh {
@@ -71,22 +74,23 @@ impl SeenNode {
     }
 }
 
-/// Why a registration is refused.
+/// The reason why a datanode's registration is rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RefusedNode {
-    /// Two processes have one id.
+    /// Two processes use the same datanode id.
     #[error(
-        "datanode {id} is registered by another live process (last heard of {silence_ms} ms ago); its id file was copied, or the former process still runs"
+        "datanode {id} is already registered by another live process (last heartbeat {silence_ms} ms ago); \
+         its id file was copied, or the previous process is still running"
     )]
     Duplicate {
-        /// Which id.
+        /// The duplicate id.
         id: DatanodeId,
-        /// Silence of the other.
+        /// Milliseconds since the other process's last heartbeat.
         silence_ms: u64,
     },
 }
 
-/// Datanodes since start.
+/// The datanodes that have registered since this process started.
 #[derive(Debug, Default)]
 pub struct Nodes {
     seen: BTreeMap<DatanodeId, SeenNode>,
@@ -95,10 +99,10 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Whether a process may register under this id.
+    /// Checks that a process may register with this datanode id.
     ///
     /// # Errors
-    /// Another process with this id holds a stream and was heard of within `duplicate_window`.
+    /// Fails if another process with this id has an open stream and sent a heartbeat within `duplicate_window`.
     pub fn check(
         &self,
         id: DatanodeId,
@@ -115,8 +119,10 @@ impl Nodes {
         Ok(())
     }
 
-    /// A datanode whose record is logged opened a stream. Gives the stream's number; an older stream is replaced, of whichever process: the record says which
-    /// one is the datanode.
+    /// Registers a new stream of a datanode whose record is already in the log, and returns the stream's number.
+    ///
+    /// The new stream replaces any older one, even that of another process, because the record determines which process
+    /// owns the id.
     pub fn register(&mut self, id: DatanodeId, incarnation: [u8; 16], now: Duration) -> u64 {
         self.streams += 1;
         let node = self.seen.entry(id).or_insert_with(|| SeenNode {
@@ -145,14 +151,15 @@ impl Nodes {
         self.streams
     }
 
-    /// Takes in where a node stands, as admins say now.
+    /// Updates a datanode's failure domain from the given topology.
     pub fn locate(&mut self, node: &Node, topology: &Topology) {
         if let Some(seen) = self.seen.get_mut(&node.id) {
             seen.place = topology.place(node, &mut self.places);
         }
     }
 
-    /// A stream ended; true where it was the node's present one, which makes the node suspect.
+    /// Records that a stream ended. Returns true if it was the datanode's current stream, which makes the datanode
+    /// suspect.
     pub fn stream_ended(&mut self, id: DatanodeId, stream: u64) -> bool {
         match self.seen.get_mut(&id) {
             Some(node) if node.stream == stream => {
@@ -164,7 +171,7 @@ impl Nodes {
         }
     }
 
-    /// A report came over `stream`: the node, unless the stream was replaced.
+    /// Records a heartbeat on `stream` and returns the datanode, or `None` if the stream was replaced.
     pub fn beat(&mut self, id: DatanodeId, stream: u64, now: Duration) -> Option<&mut SeenNode> {
         let node = self.seen.get_mut(&id).filter(|node| node.stream == stream)?;
         node.last_beat = now;
@@ -172,7 +179,7 @@ impl Nodes {
         Some(node)
     }
 
-    /// A writer says that these nodes failed it: others are preferred until `until`.
+    /// Marks datanodes on which a writer reported a failure. Placement prefers other datanodes until boot time `until`.
     pub fn suspect(&mut self, ids: &[DatanodeId], until: Duration) {
         for id in ids {
             if let Some(node) = self.seen.get_mut(id) {
@@ -181,22 +188,22 @@ impl Nodes {
         }
     }
 
-    /// A node.
+    /// Returns the state of a datanode, if it has registered.
     pub fn get(&self, id: DatanodeId) -> Option<&SeenNode> {
         self.seen.get(&id)
     }
 
-    /// All nodes, in order of id.
+    /// Returns all datanodes in id order.
     pub fn iter(&self) -> impl Iterator<Item = (DatanodeId, &SeenNode)> {
         self.seen.iter().map(|(id, node)| (*id, node))
     }
 
-    /// Nodes of a health.
+    /// Returns the number of datanodes with the given health.
     pub fn count(&self, of: Health, now: Duration, intervals: &Intervals) -> usize {
         self.seen.values().filter(|node| node.health(now, intervals) == of).count()
     }
 
-    /// Nodes whose health got worse since it was acted upon; they count as acted upon from now on.
+    /// Returns the datanodes whose health has worsened since it was last handled, and marks the change as handled.
     pub fn take_worsened(&mut self, now: Duration, intervals: &Intervals) -> Vec<(DatanodeId, Health)> {
         let mut found = Vec::new();
         for (id, node) in &mut self.seen {
@@ -204,7 +211,7 @@ impl Nodes {
             if health > node.acted_on {
                 node.acted_on = health;
                 if health == Health::Dead {
-                    // It may stand still with its stream open.
+                    // The datanode may be hanging with its stream still open.
                     node.copying.clear();
                     (node.reported, node.speaks) = (false, false);
                     (node.telling, node.forgotten) = (Progress::default(), true);
@@ -215,7 +222,7 @@ impl Nodes {
         found
     }
 
-    /// Every node as placement sees it. `open` counts the open replicas of a node.
+    /// Returns every datanode as a placement candidate. `count_open` returns the number of a datanode's open replicas.
     pub fn candidates(
         &self,
         now: Duration,
@@ -262,14 +269,16 @@ mod tests {
         assert!(nodes.check(id(1), [2; 16], at(2_999), WINDOW).is_err());
         nodes.check(id(1), [1; 16], at(10), WINDOW).unwrap();
         let again = nodes.register(id(1), [1; 16], at(10));
-        assert!(again != first, "the same process over a new stream");
-        assert!(nodes.beat(id(1), first, at(20)).is_none(), "the old stream no longer speaks for it");
-        assert!(!nodes.stream_ended(id(1), first), "nor does its end matter");
+        assert!(again != first, "the same process gets a new stream number");
+        assert!(nodes.beat(id(1), first, at(20)).is_none(), "heartbeats on the old stream are ignored");
+        assert!(!nodes.stream_ended(id(1), first), "the end of the old stream is ignored");
         assert!(nodes.beat(id(1), again, at(20)).is_some());
         assert!(nodes.stream_ended(id(1), again));
         nodes.check(id(1), [2; 16], at(30), WINDOW).unwrap();
         nodes.register(id(1), [2; 16], at(30));
-        nodes.check(id(1), [3; 16], at(30 + 3_000), WINDOW).expect("the other fell silent without closing");
+        nodes
+            .check(id(1), [3; 16], at(30 + 3_000), WINDOW)
+            .expect("the other process stopped sending heartbeats without closing its stream");
     }
 
     #[test]

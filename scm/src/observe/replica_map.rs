@@ -1,7 +1,9 @@
-//! Who holds which replica, as reported.
+//! The map from containers to their reported replicas.
 //!
-//! Compact: a node is a number, and a container's few replicas lie in one allocation, 64 bytes each. Which containers each node holds is kept besides in some 3 bytes each, so that neither
-//! a full report nor the loss of a node costs a look at what others have. All in all some 85 bytes a replica.
+//! The map is compact: datanodes are stored as numbers, and a container's replicas share one allocation of 64 bytes per
+//! replica. A second index lists each datanode's containers in about 3 bytes per container, so that neither a full
+//! report nor the loss of a datanode requires a scan of other datanodes' replicas. In total, a replica takes about 85
+//! bytes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -11,10 +13,10 @@ use ozone_proto::scm::v1::{ContainerReplicaReport, ReplicaState};
 use super::full_report::Part;
 use super::id_set::IdSet;
 
-/// A replica as reported.
+/// A replica as its datanode last reported it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SeenReplica {
-    /// Live bytes.
+    /// Total size of the live blocks in bytes.
     pub used: u64,
     node: u32,
     epoch: u32,
@@ -26,13 +28,13 @@ pub struct SeenReplica {
     place: u8,
 }
 
-// Sixteen million of them are a gigabyte.
+// The size matters: sixteen million replicas take one gigabyte.
 const _: () = assert!(size_of::<SeenReplica>() == 64);
 
-/// Stands for the tombstone count of a datanode that does not report one. A container has fewer ids.
+/// Sentinel for the tombstone count of a datanode that does not report one. A container has fewer block ids than this.
 const NOT_COUNTED: u32 = u32::MAX;
 
-/// What a datanode reported about the merges into a replica since it started.
+/// The merges into a replica since its datanode started, as reported by the datanode.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Merged {
     /// The token of the last merge that left nothing to fetch; 0 if there was none.
@@ -55,15 +57,15 @@ impl SeenReplica {
             place: u8::try_from(report.place).unwrap_or_default(),
         }
     }
-    /// Its state at its node.
+    /// Returns the replica's state on its datanode.
     pub fn state(&self) -> ReplicaState {
         ReplicaState::try_from(i32::from(self.state)).unwrap_or(ReplicaState::Unspecified)
     }
-    /// Whether it may take writes.
+    /// Returns whether the replica may still accept writes.
     fn is_writable(&self) -> bool {
         matches!(self.state(), ReplicaState::Open | ReplicaState::Closing)
     }
-    /// Live blocks.
+    /// Returns the number of live blocks.
     pub fn blocks(&self) -> u64 {
         self.blocks.into()
     }
@@ -75,44 +77,46 @@ impl SeenReplica {
     pub fn block_ids(&self) -> u32 {
         self.block_ids
     }
-    /// Its node's place among the members that it was made with, from 1; 0 = not known.
+    /// Returns the datanode's 1-based position among the container's members when the replica was created, or 0 if it
+    /// is unknown.
     pub fn place(&self) -> u32 {
         self.place.into()
     }
-    /// Whether it was made by closing it, or by a delete, on a node that had none (any more): no writer told it of members.
+    /// Returns whether the replica is an empty placeholder. A datanode creates one when it receives a close or delete
+    /// command for a container that it does not have. No writer has sent it the members, so it has no position.
     pub fn is_hollow(&self) -> bool {
         self.place == 0 && self.blocks == 0
     }
-    /// The epoch it was last told.
+    /// Returns the last epoch that the replica received.
     pub fn epoch(&self) -> u32 {
         self.epoch
     }
-    /// Digest of its blocks, once closed.
+    /// Returns the digest of the replica's blocks, which is available once the replica is closed.
     pub fn digest(&self) -> Option<&[u8; 32]> {
         self.digest.as_ref()
     }
 }
 
-/// The containers of a node.
+/// The containers of which one datanode has a replica.
 #[derive(Debug)]
 struct Holdings {
     node: DatanodeId,
     all: IdSet,
-    /// Those whose replica may take writes.
+    /// The containers whose replica may still accept writes.
     writable: BTreeSet<ContainerId>,
 }
 
-/// The map.
+/// All reported replicas, indexed by container and by datanode.
 #[derive(Debug, Default)]
 pub struct ReplicaMap {
     numbers: BTreeMap<DatanodeId, u32>,
-    /// By the node's number.
+    /// Indexed by the datanode's number.
     nodes: Vec<Holdings>,
-    /// Never iterated: its order must not reach a reply or a command.
+    /// The iteration order is random, so it must not affect a reply or a command.
     containers: HashMap<ContainerId, Box<[SeenReplica]>>,
-    /// By container and node number. Few replicas have an entry, so it is not part of [`SeenReplica`].
+    /// Keyed by container and datanode number. Few replicas have an entry, so this is not part of [`ReportedReplica`].
     merged: HashMap<(ContainerId, u32), Merged>,
-    /// Replicas that took writes and went, as with a disk of their node, while their containers take more.
+    /// Writable replicas that disappeared, for example with a failed disk, while their container may still be open.
     cut_off: BTreeSet<(ContainerId, DatanodeId)>,
 }
 
@@ -125,7 +129,8 @@ impl ReplicaMap {
         })
     }
 
-    /// Takes a report in: of the containers that it is `all_of` nothing is left but what it names. Gives the containers with a replica that is new, gone or otherwise not as before.
+    /// Applies a datanode's report. If `full_range` is set, the datanode's replicas in that range that the report does
+    /// not list are removed. Returns the containers whose replica was added, removed or changed.
     pub fn report(
         &mut self,
         node: DatanodeId,
@@ -165,7 +170,7 @@ impl ReplicaMap {
         self.containers.keys().copied().collect()
     }
 
-    /// False where it was there already, the same in all.
+    /// Inserts or updates a replica. Returns false if an identical replica was already stored.
     fn put(&mut self, id: ContainerId, seen: SeenReplica) -> bool {
         let holdings = &mut self.nodes[seen.node as usize];
         holdings.all.insert(id);
@@ -182,7 +187,7 @@ impl ReplicaMap {
         true
     }
 
-    /// False where there was none.
+    /// Removes a replica. Returns false if there was none.
     fn remove(&mut self, id: ContainerId, number: u32) -> bool {
         let holdings = &mut self.nodes[number as usize];
         holdings.all.remove(id);
@@ -200,31 +205,31 @@ impl ReplicaMap {
         is_changed
     }
 
-    /// Forgets a node's replicas: it is dead. Gives the containers concerned.
+    /// Removes all replicas of a DEAD datanode, and returns their containers.
     pub fn forget(&mut self, node: DatanodeId) -> Vec<ContainerId> {
         let changed = self.report(node, Some(Part::WHOLE), &[]);
-        // It may come back with them.
+        // The datanode may return with these replicas, so do not count them as lost with a disk.
         self.cut_off.retain(|(_, of)| *of != node);
         changed
     }
 
-    /// Replicas that took writes and went while their node did not.
+    /// Returns the writable replicas that disappeared from a datanode that is not DEAD.
     pub fn cut_off(&self) -> &BTreeSet<(ContainerId, DatanodeId)> {
         &self.cut_off
     }
 
-    /// Forgets those that concern nobody any more.
+    /// Keeps only the lost writable replicas for which `keep` returns true.
     pub fn retain_cut_off(&mut self, matters: impl FnMut(&(ContainerId, DatanodeId)) -> bool) {
         self.cut_off.retain(matters);
     }
 
-    /// The replicas of a container, with their nodes.
+    /// Returns the replicas of a container, each with its datanode.
     pub fn get(&self, id: ContainerId) -> impl Iterator<Item = (DatanodeId, &SeenReplica)> {
         let replicas = self.containers.get(&id).map_or(&[][..], |replicas| &replicas[..]);
         replicas.iter().map(|replica| (self.nodes[replica.node as usize].node, replica))
     }
 
-    /// Returns what was reported about merges into one of the container's replicas.
+    /// Returns the reported merge status of one of the container's replicas.
     pub fn merged(&self, id: ContainerId, replica: &SeenReplica) -> Merged {
         self.merged.get(&(id, replica.node)).copied().unwrap_or_default()
     }
@@ -233,18 +238,18 @@ impl ReplicaMap {
         self.numbers.get(&node).map(|number| &self.nodes[*number as usize])
     }
 
-    /// How many replicas a node has.
+    /// Returns the number of replicas on a datanode.
     pub fn count(&self, node: DatanodeId) -> usize {
         self.of(node).map_or(0, |holdings| holdings.all.len())
     }
 
-    /// Containers whose replica at a node may take writes.
+    /// Returns the containers whose replica on a datanode may still accept writes.
     pub fn writable(&self, node: DatanodeId) -> impl ExactSizeIterator<Item = ContainerId> {
         const NONE: &BTreeSet<ContainerId> = &BTreeSet::new();
         self.of(node).map_or(NONE, |holdings| &holdings.writable).iter().copied()
     }
 
-    /// Containers with a replica that may take writes.
+    /// Returns the containers that have at least one replica that may still accept writes.
     pub fn not_closed(&self) -> BTreeSet<ContainerId> {
         self.nodes.iter().flat_map(|holdings| &holdings.writable).copied().collect()
     }
@@ -270,7 +275,7 @@ mod tests {
 
     fn reports() -> impl Strategy<Value = Vec<Told>> {
         let one = (1..6u64, prop::bool::weighted(0.2), 0..3u64);
-        // All of a range, or changes.
+        // A report is either part of a full report, with a range, or incremental.
         let part = prop::option::of((0..5u64, 0..6u64));
         prop::collection::vec((1..4u8, part, prop::collection::vec(one, 0..5)), 0..30)
     }
@@ -278,7 +283,7 @@ mod tests {
     #[test]
     fn a_replica_takes_less_than_ninety_bytes() {
         const NODES: u64 = 60;
-        // One more than what lets the table grow: it has never more room than now.
+        // This count makes the hash table grow with the last insert, which is the worst case for unused capacity.
         const CONTAINERS: u64 = (1 << 15) * 7 / 8 + 1;
         let reports: Vec<ContainerReplicaReport> = (1..=CONTAINERS)
             .map(|id| ContainerReplicaReport { digest: vec![1; 32].into(), ..report(id, ReplicaState::Closed, 5) })
@@ -294,7 +299,7 @@ mod tests {
         });
         let replicas: usize = map.nodes.iter().map(|holdings| holdings.all.len()).sum();
         assert_eq!(replicas as u64, CONTAINERS * 3);
-        assert!(bytes < replicas * 90, "{} bytes a replica", bytes / replicas);
+        assert!(bytes < replicas * 90, "{} bytes per replica", bytes / replicas);
     }
 
     proptest! {

@@ -1,4 +1,4 @@
-//! Whether the SCM is still in safe mode: the facts that [`crate::plan::safemode`] judges.
+//! Tracks whether the SCM is in safe mode, and collects the inputs for the rules in [`crate::plan::safemode`].
 
 use std::collections::HashSet;
 
@@ -6,23 +6,23 @@ use ozone_common::id::ContainerId;
 
 use crate::plan::safemode::{Facts, Limits, Rule, rules};
 
-/// Safe mode since start. It ends once and does not come back before the next start.
+/// The safe mode state of this process. Once safe mode has ended, it stays off until the next start.
 #[derive(Debug)]
 pub struct SafeMode {
     limits: Limits,
-    /// Containers without a replica reported; only its size and membership are looked at.
+    /// Containers that have no reported replica yet. The set is never iterated, so its order does not matter.
     awaited: HashSet<ContainerId>,
     expected: u64,
     ended: bool,
 }
 
 impl SafeMode {
-    /// Begins with the containers of which a report is to be expected.
+    /// Enters safe mode. `expected` contains the containers for which a replica must be reported.
     pub fn new(limits: Limits, expected: HashSet<ContainerId>) -> Self {
         Self { limits, expected: expected.len() as u64, awaited: expected, ended: false }
     }
 
-    /// A replica of these was reported.
+    /// Records that a replica of each of these containers was reported.
     pub fn reported(&mut self, containers: impl IntoIterator<Item = ContainerId>) {
         if !self.awaited.is_empty() {
             for container in containers {
@@ -31,35 +31,35 @@ impl SafeMode {
         }
     }
 
-    /// Nobody is left who could report those that are missing: they are not waited for.
+    /// Stops waiting for the unreported containers, because no datanode is left that could report them.
     pub fn give_up(&mut self) {
         self.expected -= self.awaited.len() as u64;
         self.awaited.clear();
     }
 
-    /// The rules as they stand.
+    /// Evaluates the rules for the given number of datanodes.
     pub fn rules(&self, datanodes: usize) -> Vec<Rule> {
         let reported = self.expected - self.awaited.len() as u64;
         rules(&Facts { datanodes, containers: self.expected, reported }, &self.limits)
     }
 
-    /// Whether it ended with this look at the rules.
+    /// Ends safe mode if all rules are satisfied. Returns true only if this call ended it.
     pub fn ends_now(&mut self, datanodes: usize) -> bool {
         let ends = !self.ended && self.rules(datanodes).iter().all(|rule| rule.satisfied);
         self.ended |= ends;
         if ends {
-            // Of millions a few are left.
+            // The set had capacity for millions of containers, and only a few are left.
             self.awaited.shrink_to_fit();
         }
         ends
     }
 
-    /// An admin ends it, whatever is missing.
+    /// Ends safe mode on an admin's request, even if rules are not satisfied.
     pub fn exit(&mut self) {
         self.ended = true;
     }
 
-    /// Whether it is on.
+    /// Returns whether the SCM is in safe mode.
     pub const fn is_on(&self) -> bool {
         !self.ended
     }
@@ -78,17 +78,17 @@ mod tests {
         assert!(!mode.ends_now(1) && mode.is_on());
         assert!(mode.rules(1)[1].status.starts_with("1 of 2"));
         mode.reported([id(2), id(2)]);
-        assert!(!mode.ends_now(0), "no node");
+        assert!(!mode.ends_now(0), "no datanode is registered");
         assert!(mode.ends_now(1) && !mode.is_on());
-        assert!(!mode.ends_now(1), "told once");
-        assert!(!mode.is_on(), "and lost nodes do not bring it back");
+        assert!(!mode.ends_now(1), "the exit is reported only once");
+        assert!(!mode.is_on(), "safe mode stays off");
         let mut mode = SafeMode::new(limits, HashSet::from([id(1), id(2)]));
         mode.reported([id(1)]);
         assert!(!mode.ends_now(1));
         mode.give_up();
-        assert!(mode.ends_now(1), "the other is lost");
+        assert!(mode.ends_now(1), "the second container is no longer awaited");
         let mut mode = SafeMode::new(limits, HashSet::from([id(1)]));
         mode.exit();
-        assert!(!mode.is_on() && !mode.ends_now(0), "whatever is missing");
+        assert!(!mode.is_on() && !mode.ends_now(0), "a forced exit ignores the rules");
     }
 }

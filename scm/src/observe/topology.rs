@@ -1,8 +1,9 @@
-//! Where datanodes stand, as admins say: in a table, or by a program that answers.
+//! The rack and machine of each datanode, which admins provide in a table or through a script.
 //!
-//! One line a name: `NAME RACK [MACHINE]`, such as `dn7.example.org /row2/rack5 host12`. A name is a datanode's host, its address (`host:port`) or its id. What has the same
-//! machine goes down together: virtual machines of one host. Without one a host is a machine of its own. `#` begins a comment. The first two columns are Hadoop's
-//! (`net.topology.table.file.name`).
+//! Each line of the table has the form `NAME RACK [MACHINE]`, such as `dn7.example.org /row2/rack5 host12`. The name is
+//! a datanode's host, its address (`host:port`) or its id. Datanodes with the same machine fail together, like virtual
+//! machines on one physical host. If the machine is omitted, each host counts as a separate machine. `#` starts a
+//! comment. The first two columns are compatible with Hadoop's `net.topology.table.file.name`.
 
 use std::collections::BTreeMap;
 
@@ -11,27 +12,27 @@ use ozone_common::{Error, Result};
 use crate::plan::spread::Place;
 use crate::tables::node::Node;
 
-/// The rack of those of whom nothing is said; Ozone's word.
+/// The rack of datanodes that the topology does not list. Apache Ozone uses the same name.
 pub const DEFAULT_RACK: &str = "/default-rack";
 
-/// Where something stands.
+/// The location of a datanode.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Location {
-    /// A path, the widest place first.
+    /// The rack as a path, with the largest unit first, such as `/row2/rack5`.
     pub rack: String,
-    /// What it shares with others that go down with it.
+    /// The physical machine. Datanodes on the same machine fail together.
     pub machine: Option<String>,
 }
 
-/// Names and where they stand.
+/// A map from datanode names to locations.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Topology(BTreeMap<String, Location>);
 
 impl Topology {
-    /// Reads a table.
+    /// Parses a topology table.
     ///
     /// # Errors
-    /// `InvalidArgument` with the first line that is none.
+    /// `InvalidArgument`, with the first malformed line.
     pub fn parse(text: &str) -> Result<Self> {
         let mut table = BTreeMap::new();
         for (number, line) in text.lines().enumerate() {
@@ -39,7 +40,7 @@ impl Topology {
             let Some(name) = fields.next() else { continue };
             let rack = fields.next().filter(|rack| rack.len() > 1 && rack.starts_with('/'));
             let (Some(rack), machine, None) = (rack, fields.next(), fields.next()) else {
-                let text = format!("line {}: `{}` is not `NAME /RACK [MACHINE]`", number + 1, line.trim());
+                let text = format!("line {}: expected `NAME /RACK [MACHINE]`, found `{}`", number + 1, line.trim());
                 return Err(Error::invalid(text));
             };
             let location =
@@ -49,24 +50,25 @@ impl Topology {
         Ok(Self(table))
     }
 
-    /// Where a datanode stands, if anything is said of it.
+    /// Returns the location of a datanode, if the topology lists its id, address or host.
     fn of(&self, node: &Node) -> Option<&Location> {
         let address = format!("{}:{}", node.host, node.data_port);
         let names = [node.id.to_string(), address, node.host.clone()];
         names.iter().find_map(|name| self.0.get(name))
     }
 
-    /// Its rack.
+    /// Returns the rack of a datanode, or [`DEFAULT_RACK`] if it is not listed.
     pub fn rack(&self, node: &Node) -> &str {
         self.of(node).map_or(DEFAULT_RACK, |location| &location.rack)
     }
 
-    /// The computer that it is said to be on, with others perhaps; empty where nothing is said.
+    /// Returns the machine of a datanode, or an empty string if the topology names none.
     pub fn machine(&self, node: &Node) -> &str {
         self.of(node).and_then(|location| location.machine.as_deref()).unwrap_or_default()
     }
 
-    /// The place of a node: equal numbers of the same `numbers` are equal places.
+    /// Returns the failure domain of a datanode. Two results are comparable only if they were created with the same
+    /// `ids`.
     pub fn place(&self, node: &Node, numbers: &mut Numbers) -> Place {
         let machine = self.of(node).and_then(|location| location.machine.as_deref()).unwrap_or(&node.host);
         let (rack, machine) = (self.rack(node).to_owned(), machine.to_owned());
@@ -77,7 +79,7 @@ impl Topology {
     }
 }
 
-/// The numbers given to racks, and to machines in them.
+/// The numeric ids assigned to racks, and to the machines in each rack.
 #[derive(Debug, Default)]
 pub struct Numbers {
     racks: BTreeMap<String, u32>,
@@ -113,7 +115,7 @@ mod tests {
         assert_eq!(nodes.each_ref().map(|node| table.machine(node)), ["m1", "m1", "", "", ""]);
         let mut numbers = Numbers::default();
         let places = nodes.each_ref().map(|node| table.place(node, &mut numbers)).map(|at| (at.rack, at.machine));
-        assert_eq!(places, [(0, 0), (0, 0), (1, 1), (2, 2), (2, 2)], "hosts are machines where nothing else is said");
+        assert_eq!(places, [(0, 0), (0, 0), (1, 1), (2, 2), (2, 2)], "a host is its own machine by default");
         for wrong in ["a", "a r1", "a /", "a /r1 m1 x"] {
             let error = Topology::parse(&format!("# x\n{wrong}")).unwrap_err();
             assert!(error.message.starts_with("line 2: "), "{error}");

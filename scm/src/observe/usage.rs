@@ -1,25 +1,25 @@
-//! Space of a node's disk volumes.
+//! The total space of a datanode's disk volumes.
 
 use ozone_common::media::Media;
 use ozone_proto::scm::v1::DiskVolumeReport;
 
-/// Sums over the volumes that work, bytes.
+/// Space in bytes, summed over the disk volumes that have not failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Usage {
-    /// Size.
+    /// Total capacity.
     pub capacity: u64,
-    /// Taken by containers.
+    /// Space used by containers.
     pub used: u64,
-    /// Still free.
+    /// Free space.
     pub available: u64,
-    /// Of that, on each of [`Media::ALL`].
+    /// Free space on each media type, in the order of [`Media::ALL`].
     pub available_on: [u64; 2],
-    /// Volumes that failed.
+    /// Number of failed disk volumes.
     pub failed_volumes: u32,
 }
 
 impl Usage {
-    /// The sums. A failed volume counts for no space.
+    /// Sums the space of the volumes. Failed volumes contribute no space.
     pub fn of(volumes: &[DiskVolumeReport]) -> Self {
         let mut sum = Self::default();
         for volume in volumes {

@@ -3,7 +3,8 @@
 //! A datanode puts a new replica on the disk with the fewest open replicas. All disks therefore take writes once there
 //! are as many open replicas as disks.
 
-/// LIMIT: containers that one allocation is spread over. Successive allocations use different containers.
+/// LIMIT: maximum number of containers that one allocation is spread over. Successive allocations use different
+/// containers.
 const STRIPE_MAX: usize = 64;
 /// One allocation reserves at most this fraction (1/n) of each container, so a wrong size estimate wastes little.
 const CONTAINER_SHARE: u64 = 4;
@@ -11,11 +12,11 @@ const CONTAINER_SHARE: u64 = 4;
 /// The part of the cluster that an allocation may use.
 #[derive(Clone, Copy, Debug)]
 pub struct Capacity {
-    /// Working disks of the usable datanodes.
+    /// Number of working disks on the usable datanodes.
     pub disks: usize,
-    /// Replicas or shards of one container.
+    /// Number of replicas or shards of one container.
     pub replicas: usize,
-    /// The setting `open_containers`.
+    /// Minimum number of open containers (the setting `open_containers`).
     pub open_min: usize,
     /// Size of a container in bytes.
     pub container_size: u64,
@@ -33,7 +34,7 @@ impl Capacity {
         (self.disks / self.replicas).clamp(1, STRIPE_MAX)
     }
 
-    /// Returns how many of `wanted` blocks are allocated if each reserves `block_bytes` on a replica.
+    /// Returns how many of the `requested` blocks are allocated if each reserves `block_bytes` on a replica.
     pub fn count(&self, wanted: u32, block_bytes: u64) -> u32 {
         let per_container = (self.container_size / CONTAINER_SHARE / block_bytes.max(1)).max(1);
         wanted.min(u32::try_from(per_container.saturating_mul(self.stripe() as u64)).unwrap_or(u32::MAX))

@@ -1,4 +1,5 @@
-//! The health that admins see. Unlike the repair plan, it does not wait until a silent datanode is DEAD.
+//! The container health that is shown to admins. Unlike the repair plan, it counts a STALE datanode as unavailable
+//! without waiting until the datanode is DEAD.
 
 use std::collections::BTreeSet;
 
@@ -7,12 +8,12 @@ use ozone_common::id::DatanodeId;
 use super::replication::{Health, Holder, Known};
 use crate::tables::container::{Container, ContainerState};
 
-/// Why a container is not HEALTHY, if the number of its replicas does not explain that.
+/// The reason why a container is not HEALTHY, if the number of its replicas does not explain that.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Cause {
-    /// Its replicas hold less than the SCM recorded.
+    /// The replicas hold fewer blocks or deletes than the SCM recorded.
     WentBack,
-    /// Its replicas hold different blocks or deletes.
+    /// The replicas hold different blocks or deletes.
     ReplicasDiffer,
     /// A member is STALE or DEAD.
     DatanodeDown,
@@ -29,12 +30,12 @@ impl Cause {
     }
 }
 
-/// What can be read of a container now.
+/// The current availability of a container for reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Availability {
-    /// `Missing`, `UnderReplicated` or `Healthy`.
+    /// One of `Missing`, `UnderReplicated` and `Healthy`.
     pub health: Health,
-    /// Members that have a replica and are not STALE.
+    /// Number of members that have a replica and are not STALE.
     pub live: usize,
     /// Whether a member is STALE or DEAD.
     pub has_stale_member: bool,
@@ -43,7 +44,8 @@ pub struct Availability {
 /// Counts the members of a container, in any state, that can serve reads. `stale` includes DEAD datanodes.
 pub fn availability(container: &Container, holders: &[Holder], stale: &BTreeSet<DatanodeId>) -> Availability {
     let members = || holders.iter().filter(|holder| container.has(holder.node));
-    // The first reports of an open container arrive one after another. It has a mark once all members reported.
+    // The first reports of an open container arrive one by one. The container has a mark once all members have
+    // reported.
     let may_lag = container.state < ContainerState::Closed && container.mark.is_none();
     let is_live = |holder: &&Holder| !stale.contains(&holder.node) && (may_lag || holder.replica != Known::Lost);
     let live = members().filter(is_live).count();

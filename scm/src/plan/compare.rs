@@ -1,12 +1,13 @@
-//! Compares the replicas of a closed container, and keeps a plan from giving up a replica that holds unique data.
+//! Compares the replicas of a closed container, and prevents a repair plan from removing a replica that holds unique
+//! data.
 //!
 //! Reports only show *that* replicas differ. Datanodes resolve the difference with a merge: the target lists the other
 //! replicas and fetches the blocks and deletes that it lacks. A merge carries a token that identifies the set of
 //! replicas, and the target reports the token once nothing is left to fetch. A replica is *covered*, and may be removed
-//! or replaced, when every sound member either equals it or reports the current token.
+//! or replaced, when every healthy member either equals it or reports the current token.
 //!
 //! The token changes when a replica appears, disappears or gains blocks, when a datanode restarts, and when the members
-//! change. Deletes leave it unchanged, because they cannot make a replica hold more.
+//! change. Deletes leave it unchanged, because they cannot add data to a replica.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -17,45 +18,46 @@ use ozone_proto::scm::v1::ReplicaState;
 use super::replication::{Health, Plan};
 use crate::tables::container::Container;
 
-/// A reported replica.
+/// The properties of a reported replica that a comparison needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Observed {
-    /// Its datanode.
+    /// The datanode that stores the replica.
     pub node: DatanodeId,
-    /// The run of the datanode's process.
+    /// Identifies the current run of the datanode's process.
     pub incarnation: [u8; 16],
-    /// The datanode is connected and not STALE, so the report is up to date.
+    /// Whether the report is up to date, because the datanode is connected and not STALE.
     pub is_current: bool,
-    /// Its state.
+    /// The replica's state.
     pub state: ReplicaState,
-    /// Its digest, once it is closed.
+    /// The digest of the replica's blocks, which is available once the replica is closed.
     pub digest: Option<[u8; 32]>,
-    /// Its shard, from 1; 0 if that is not known.
+    /// The replica's 1-based position among the members, or 0 if it is unknown. With erasure coding, this is its shard.
     pub place: u32,
-    /// Live blocks.
+    /// Number of live blocks.
     pub blocks: u32,
-    /// Block ids with a tombstone, if the datanode counts them.
+    /// Number of block ids with a tombstone, if the datanode counts them.
     pub deleted: Option<u32>,
     /// Sum of hashes of the live blocks' ids.
     pub block_ids: u32,
-    /// The token of its last complete merge.
+    /// The token of the replica's last complete merge.
     pub merged: u32,
-    /// The number of merges that added blocks to it.
+    /// Number of merges that added blocks to the replica.
     pub revision: u32,
 }
 
 impl Observed {
-    /// Whether it is an empty placeholder, made by a datanode that may have had a real replica before.
+    /// Returns whether the replica is an empty placeholder, created by a datanode that may have had a real replica
+    /// before.
     pub const fn is_hollow(&self) -> bool {
         self.place == 0 && self.blocks == 0
     }
 
-    /// Whether it is closed and undamaged.
+    /// Returns whether the replica is closed and not corrupt.
     pub fn is_sound(&self) -> bool {
         self.state == ReplicaState::Closed && self.digest.is_some()
     }
 
-    /// Whether a merge can list it now.
+    /// Returns whether a merge can read from the replica now.
     fn is_source(&self) -> bool {
         self.is_current && (self.is_sound() || self.state == ReplicaState::Unhealthy)
     }
@@ -66,12 +68,12 @@ impl Observed {
 pub struct Comparison<'a> {
     /// The container's record.
     pub container: &'a Container,
-    /// Its replicas, of members and others.
+    /// The container's replicas, including replicas on datanodes that are not members.
     pub replicas: &'a [Observed],
 }
 
 impl<'a> Comparison<'a> {
-    /// Returns the replicas that a merge reads, the undamaged ones first.
+    /// Returns the replicas that a merge reads, with the healthy ones first.
     pub fn sources(self) -> impl Iterator<Item = &'a Observed> {
         let of = move |sound| self.replicas.iter().filter(move |it| it.is_source() && it.is_sound() == sound);
         of(true).chain(of(false))
@@ -98,12 +100,13 @@ impl<'a> Comparison<'a> {
         })
     }
 
-    /// Returns the members' replicas that are closed, undamaged and up to date in their report.
+    /// Returns the members' replicas that are closed, not corrupt, and have an up-to-date report.
     pub fn sound_members(self) -> impl Iterator<Item = &'a Observed> {
         self.sound_among(&self.container.members)
     }
 
-    /// Whether two replicas hold the same blocks and deletes. Packed shards are compared with the mark instead.
+    /// Returns whether two replicas hold the same blocks and deletes. Packed shards always count as equal here, because
+    /// they are compared with the mark instead.
     fn are_same(self, one: &Observed, other: &Observed) -> bool {
         let are_closed = one.digest.is_some() && other.digest.is_some();
         match self.container.replication.redundancy {
@@ -115,9 +118,9 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Whether the sound members differ in a way that a merge can resolve.
+    /// Returns whether the healthy members differ in a way that a merge can resolve.
     ///
-    /// Shards may keep differing after a merge, in blocks of which too few shards exist to compute the others.
+    /// Shards can still differ after a merge, if a block has too few shards to reconstruct the others.
     pub fn members_differ(self) -> bool {
         let Some(first) = self.sound_members().next() else { return false };
         if self.sound_members().all(|other| self.are_same(first, other)) {
@@ -138,7 +141,7 @@ impl<'a> Comparison<'a> {
         if let Redundancy::EcPacked(_) = self.container.replication.redundancy {
             return super::marks::shard_blocks(self.container, replica.place).is_none_or(|all| replica.blocks <= all);
         }
-        // A merge skips a block that has too few shards, which may be only because a member is absent.
+        // A merge skips a block that has too few shards, and an absent member may be the only reason for that.
         let is_present = |member: &DatanodeId| self.of(*member).is_some_and(|it| it.is_source() && !it.is_hollow());
         let was_merged = |member: &Observed| {
             replica.is_source()
@@ -148,7 +151,8 @@ impl<'a> Comparison<'a> {
         others().all(|member| self.are_same(member, replica) || was_merged(member))
     }
 
-    /// Whether the sound members hold every live block and every delete of the replica on `node`, if there is one.
+    /// Returns whether the healthy members hold every live block and every delete of the replica on `node`. Returns
+    /// true if `node` has no replica.
     pub fn is_covered(self, node: DatanodeId) -> bool {
         self.of(node).is_none_or(|replica| self.is_covered_by(replica, &self.container.members))
     }
@@ -158,7 +162,7 @@ impl<'a> Comparison<'a> {
         self.replicas.iter().find(|replica| replica.node == node)
     }
 
-    /// Returns the replicas, other than those of sound members, that may hold data which the members lack.
+    /// Returns the replicas, other than the healthy members' own, that may hold data which the members lack.
     pub fn uncovered(self) -> impl Iterator<Item = &'a Observed> {
         self.replicas.iter().filter(move |replica| {
             replica.is_current
@@ -167,7 +171,7 @@ impl<'a> Comparison<'a> {
         })
     }
 
-    /// Returns the sound members that have to merge the other replicas.
+    /// Returns the healthy members that have to merge the other replicas.
     pub fn merge_targets(self) -> Vec<DatanodeId> {
         if matches!(self.container.replication.redundancy, Redundancy::EcPacked(_)) {
             return Vec::new();
@@ -176,22 +180,24 @@ impl<'a> Comparison<'a> {
         if !differ && !self.uncovered().any(Observed::is_source) {
             return Vec::new();
         }
-        // Copies that differ in spite of a token have missed a delete since.
+        // If full replicas differ although they report the current token, one has missed a delete since its merge.
         let (token, all) = (self.token(), differ && self.container.replication.scheme().is_none());
         self.sound_members().filter(|member| all || member.merged != token).map(|member| member.node).collect()
     }
 
-    /// Takes every step out of a plan that would give up an uncovered replica.
+    /// Removes from a plan every step that would delete or replace an uncovered replica.
     pub fn restrain(self, plan: &mut Plan) {
         plan.remove.retain(|node| self.is_covered(*node));
         for missing in &mut plan.missing {
             missing.renew = missing.renew.filter(|node| self.is_covered(*node));
         }
         if plan.health == Health::Unhealthy {
-            // Without a sound member nothing can be merged. New copies take what all damaged members still hold.
+            // Without a healthy member, nothing can be merged. New replicas combine the remaining blocks of all corrupt
+            // members.
             return;
         }
-        // A replaced shard stays on its datanode until it is covered, and that datanode cannot leave until then.
+        // A replaced shard stays on its datanode until it is covered, and the datanode cannot be decommissioned until
+        // then.
         let Some(after) = plan.members.as_mut().filter(|_| self.container.replication.scheme().is_none()) else {
             return;
         };
@@ -208,9 +214,10 @@ impl<'a> Comparison<'a> {
         plan.members = (members != self.container.members).then_some(members);
     }
 
-    /// Returns the best sound copy outside the membership, if no member has one.
+    /// Returns the healthy full replica with the most blocks outside the membership, if no member has a healthy
+    /// replica.
     ///
-    /// It can become a member safely: a member that returns with more blocks is merged, not displaced.
+    /// It can safely become a member: if an old member returns with more blocks, the two are merged.
     pub fn survivor(self) -> Option<&'a Observed> {
         if self.container.replication.scheme().is_some() || self.sound_members().next().is_some() {
             return None;

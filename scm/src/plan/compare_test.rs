@@ -1,4 +1,5 @@
-//! A model of replicas as sets of blocks and deletes. It carries out plans and merges in random order.
+//! Model tests for replica comparison. The model represents replicas as sets of blocks and deletes, and executes plans
+//! and merges in random order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ use crate::tables::container::{Container, ContainerState};
 use crate::tables::container_mark::Mark;
 use crate::tables::operation::Operation;
 
-/// Bit `n` stands for block `n`.
+/// A model replica. In `blocks` and `deleted`, bit `n` represents block `n`.
 #[derive(Clone, Copy, Default, Debug)]
 struct Replica {
     blocks: u8,
@@ -70,7 +71,7 @@ fn union(replicas: &Replicas, needed: usize) -> (u8, u8) {
     ((0..8).map(|n| 1 << n).filter(is_readable).sum::<u8>() & !deleted, deleted)
 }
 
-/// Carries out one of the steps that are due. Returns the health once there is none.
+/// Executes one pending step, selected by `choice`. Returns the container's health if no step is left.
 fn step(container: &mut Container, replicas: &mut Replicas, choice: usize) -> Option<Health> {
     let observed = observe(replicas);
     let holder = |replica: &Observed| Holder {
@@ -94,7 +95,7 @@ fn step(container: &mut Container, replicas: &mut Replicas, choice: usize) -> Op
     } else if let Some(members) = planned.members {
         (container.members, container.epoch) = (members, container.epoch + 1);
     } else if let Some(missing) = planned.missing.first() {
-        // The worst case: the new replica is no better than one member.
+        // Model the worst case, in which the new replica has no more blocks than a single member.
         let place = missing.shard.max(1);
         let made = Replica { place, is_leaving: false, merged: 0, revision: 0, ..replicas[&source] };
         let made = Replica { blocks: made.blocks & blocks, ..made };
@@ -150,7 +151,7 @@ proptest! {
                 return Ok(());
             }
         }
-        prop_assert!(false, "it never settles: {container:?} {replicas:?}");
+        prop_assert!(false, "the repair does not converge: {container:?} {replicas:?}");
     }
 }
 
@@ -192,7 +193,7 @@ fn deletes_during_a_loss_do_not_keep_a_recovered_container_unhealthy() {
 #[test]
 fn a_merge_does_not_cover_a_shard_while_a_member_is_absent() {
     let container = container("rs-3-2-1024k", 5, None);
-    // Only the first three shards have the second block, and the first shard is damaged elsewhere.
+    // Only the first three shards have the second block, and the first shard is corrupt in another block.
     let one = |n: u8| {
         let blocks = if n <= 3 { 0b11 } else { 0b01 };
         (node(n), Replica { blocks, place: n.into(), is_damaged: n == 1, ..Replica::default() })

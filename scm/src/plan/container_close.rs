@@ -1,4 +1,5 @@
-//! When an open container takes no more blocks, when a closing one is closed, and when one that has none left goes.
+//! Decides the next step in a container's life cycle: when to start closing it, when it is CLOSED, and when to delete
+//! it.
 
 use std::collections::BTreeSet;
 
@@ -8,78 +9,82 @@ use ozone_proto::scm::v1::ReplicaState;
 
 use crate::tables::container::{Container, ContainerState};
 
-/// One replica as its node reported it.
+/// A replica as its datanode reported it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Replica {
-    /// Who holds it.
+    /// The datanode that stores the replica.
     pub node: DatanodeId,
-    /// Its state there.
+    /// The replica's state on that datanode.
     pub state: ReplicaState,
-    /// Live bytes.
+    /// Total size of the live blocks in bytes.
     pub used: u64,
-    /// Whether there is something in it.
+    /// Whether the replica has blocks.
     pub content: Content,
 }
 
-/// Whether there is something in a replica.
+/// Whether a replica has blocks, and if not, why it is empty.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Content {
-    /// Blocks.
+    /// The replica has live blocks.
     Some,
-    /// All that it ever had was deleted.
+    /// All blocks that the replica ever had were deleted.
     Emptied,
-    /// It was made by closing it: nobody knows what its node had before, if anything.
+    /// The replica is a placeholder that a close command created. Its datanode may or may not have had blocks before.
     Hollow,
 }
 
-/// How long replicas of a container that goes stay, for reads that began before its blocks were elsewhere.
+/// Delay before the replicas of a deleted container are removed. It lets reads finish that started before the blocks
+/// were moved to another container.
 const LINGER_MS: u64 = 10_000;
 
-/// Settings of the decision.
+/// The parameters that decide when an open container is closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// Size of a container, bytes.
+    /// Size in bytes at which a container is full.
     pub container_size: u64,
-    /// How long blocks handed out may be on their way: after it a spent container is closed whatever was written.
+    /// Time allowed for writing allocated blocks. A container that allocated its last block this long ago is closed,
+    /// however much was written.
     pub spent_close_ms: u64,
-    /// Whether a new container of this replication would get all its replicas.
+    /// Whether enough datanodes are available to place all replicas of a new container with this replication.
     pub full_placement: bool,
 }
 
-/// A container with fewer replicas than new ones get is written to for so long at least: its writers may avoid datanodes that do answer the SCM.
+/// Minimum time that a degraded container (one with fewer replicas than new containers get) stays open. Its writers may
+/// be unable to use datanodes that look healthy to the SCM.
 const DEGRADED_MS: u64 = 3_000;
 
-/// What a container needs.
+/// The next action for a container.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// [`crate::core::Command::CloseContainers`], and why.
+    /// Propose [`crate::core::Command::CloseContainers`]. The string is the reason, for the log.
     Close(&'static str),
-    /// Tell these nodes to close their replica.
+    /// Instruct these datanodes to close their replicas.
     CloseReplicas(Vec<DatanodeId>),
-    /// [`crate::core::Command::MarkClosed`], with those who reported.
+    /// Propose [`crate::core::Command::MarkClosed`] with the members that reported their replica as closed.
     MarkClosed(Vec<DatanodeId>),
-    /// [`crate::core::Command::DeleteEmptied`].
+    /// Propose [`crate::core::Command::DeleteEmptied`].
     Delete,
-    /// Tell these nodes to remove their replica.
+    /// Instruct these datanodes to remove their replicas.
     RemoveReplicas(Vec<DatanodeId>),
-    /// [`crate::core::Command::MarkDeleted`].
+    /// Propose [`crate::core::Command::MarkDeleted`].
     MarkDeleted,
-    /// Nothing now.
+    /// No action is needed now.
     Nothing,
 }
 
-/// What a container that is not closed yet needs because members are lost.
+/// The action for a container that lost members before it was CLOSED.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Loss {
-    /// Nothing, or nothing more.
+    /// No action is needed, or it was already taken.
     Nothing,
-    /// To go on without these: [`crate::core::Command::DropMember`].
+    /// Continue without these members by proposing [`crate::core::Command::DropMember`].
     Drop(Vec<DatanodeId>),
-    /// To take no more blocks. The rest would be too few, so the lost ones stay members: any of them may come back with all that the others lose meanwhile.
+    /// Close the container. Too few members would remain, so the lost ones stay members: any of them may return with
+    /// data that the others lose in the meantime.
     Close,
 }
 
-/// Judges the `lost` members of a container.
+/// Decides how a container handles the loss of the datanodes in `lost`.
 pub fn loss(container: &Container, lost: &BTreeSet<DatanodeId>) -> Loss {
     let (gone, left): (Vec<DatanodeId>, Vec<DatanodeId>) = container.members.iter().partition(|it| lost.contains(*it));
     match left.len() >= container.replication.min_replicas() {
@@ -90,7 +95,7 @@ pub fn loss(container: &Container, lost: &BTreeSet<DatanodeId>) -> Loss {
     }
 }
 
-/// The next step of a container, given what was reported of it.
+/// Returns the next step for a container, given its reported replicas and the `lost` datanodes.
 pub fn plan(
     container: &Container,
     replicas: &[Replica],
@@ -108,20 +113,22 @@ pub fn plan(
             let closed = |node: &DatanodeId| by(*node).is_some_and(|r| r.state == ReplicaState::Closed);
             let (mut done, waiting): (Vec<DatanodeId>, Vec<DatanodeId>) =
                 container.members.iter().partition(|n| closed(n));
-            // A damaged replica does not close.
+            // A corrupt replica never becomes CLOSED.
             let is_damaged = |node: &&DatanodeId| by(**node).is_some_and(|r| r.state == ReplicaState::Unhealthy);
-            // Each member has all that was committed: those that are lost or damaged are replaced once it is closed.
+            // Every member has all committed blocks, so lost or corrupt members can be replaced after the container is
+            // closed.
             if waiting.iter().all(|node| lost.contains(node) || is_damaged(&node)) {
                 let needed = container.replication.readable_from();
                 if done.len() < needed {
-                    // What is left of damaged ones can be saved then, too.
+                    // Count the corrupt replicas too, so that their remaining blocks can be recovered after the close.
                     done.extend(waiting.iter().filter(is_damaged));
                 }
                 if done.len() >= needed {
                     return Step::MarkClosed(done);
                 }
             }
-            // A member without a replica is told too: it makes an empty closed one, so that a late write finds the container closed.
+            // Also send the command to members without a replica. They create an empty closed replica, which rejects
+            // late writes.
             let mut tell: Vec<DatanodeId> = waiting
                 .into_iter()
                 .filter(|node| by(*node).is_none_or(|r| matches!(r.state, ReplicaState::Open | ReplicaState::Closing)))
@@ -133,14 +140,16 @@ pub fn plan(
             _ if elapsed_ms(container.spent_ms, now_ms) < LINGER_MS => Step::Nothing,
             [] if container.state == ContainerState::Deleting => Step::MarkDeleted,
             [] => Step::Nothing,
-            // Also those of nodes that come back long after.
+            // This includes replicas on datanodes that return long after the deletion.
             _ => Step::RemoveReplicas(replicas.iter().map(|replica| replica.node).collect()),
         },
         ContainerState::Closed => {
             if is_emptied(container, replicas) {
                 return Step::Delete;
             }
-            // Nodes that were away while it closed. Where nobody knows what there was, one that has all its disks again may know by now that it never had any.
+            // Close the replicas on datanodes that were offline when the container closed. If all replicas are
+            // placeholders, send the command to all of them: a datanode whose disks are all back can now confirm that
+            // it never had a block.
             let is_void = replicas.iter().all(|r| r.content == Content::Hollow);
             let may_tell = |r: &&Replica| is_void || matches!(r.state, ReplicaState::Open | ReplicaState::Closing);
             let tell: Vec<DatanodeId> = replicas.iter().filter(may_tell).map(|r| r.node).collect();
@@ -155,8 +164,10 @@ pub(crate) fn elapsed_ms(since_ms: u64, now_ms: u64) -> u64 {
     if since_ms > now_ms.saturating_add(FUTURE_MS) { u64::MAX } else { now_ms.saturating_sub(since_ms) }
 }
 
-/// Whether all blocks were deleted. Each member has all that was committed, so one of them knows; but a disk that was not there when the container closed
-/// left a hollow replica, and may come back. Of packed ones the packer knows more.
+/// Returns whether all blocks of the container were deleted.
+///
+/// Every member has all committed blocks, so one emptied member is proof. A placeholder is not, because the disk that
+/// was offline when the container closed may return. For packed containers, the packer decides instead.
 fn is_emptied(container: &Container, replicas: &[Replica]) -> bool {
     let content =
         |node: &DatanodeId| replicas.iter().find(|replica| replica.node == *node).map(|replica| replica.content);
@@ -167,7 +178,7 @@ fn is_emptied(container: &Container, replicas: &[Replica]) -> bool {
         && !matches!(container.replication.redundancy, Redundancy::EcPacked(_))
 }
 
-/// Nodes that were dropped from the membership and still hold an open replica.
+/// Returns the datanodes that were dropped from the membership and still have an open replica.
 fn outsiders_open<'a>(container: &'a Container, replicas: &'a [Replica]) -> impl Iterator<Item = DatanodeId> + 'a {
     replicas.iter().filter(|r| r.state == ReplicaState::Open && !container.has(r.node)).map(|r| r.node)
 }
@@ -178,16 +189,16 @@ fn close_reason(container: &Container, replicas: &[Replica], now_ms: u64, limits
         return Some("a member's replica is no longer open");
     }
     if members().any(|r| r.used >= limits.container_size) {
-        return Some("it is full");
+        return Some("the container is full");
     }
-    // One that is being filled with small blocks hands none out, and takes as long as it takes.
+    // A packed container allocates no blocks, and packing has no time limit.
     let is_packed = matches!(container.replication.redundancy, Redundancy::EcPacked(_));
     if !is_packed && container.spent_ms > 0 && elapsed_ms(container.spent_ms, now_ms) >= limits.spent_close_ms {
-        return Some("its blocks were handed out and their time is over");
+        return Some("all blocks are allocated and spent_close_after has passed");
     }
     let is_young = elapsed_ms(container.opened_ms, now_ms) < DEGRADED_MS;
     if container.members.len() < container.replication.replicas() && limits.full_placement && !is_young {
-        return Some("it has fewer replicas than new ones get");
+        return Some("the container has fewer replicas than new containers get");
     }
     None
 }

@@ -1,6 +1,7 @@
-//! What holds up a datanode that is to leave, or to be away. Admins have to know what they wait for, and whether it ends.
+//! Explains why a datanode has not finished decommissioning or entering maintenance, and whether an admin has to act.
 //!
-//! Racks are no reason: replicas are kept apart as far as there is room ([`super::spread`]), and go somewhere in any case.
+//! Rack placement is never the reason. Replicas are spread over racks as far as possible ([`super::spread`]), but are
+//! placed in any case.
 
 use std::collections::BTreeSet;
 
@@ -11,44 +12,44 @@ use super::replication::{Holder, Known, Missing, Plan, plan};
 use crate::tables::container::{Container, ContainerState};
 use crate::tables::operation::Operation;
 
-/// A container of which copies failed so often in a row is not merely unlucky.
+/// Number of consecutive replication failures after which a container is reported as failing.
 const FAILURES: u32 = 3;
 
-/// Why a container still needs a datanode. Those that do not end by themselves come first.
+/// The reason why a container still needs a datanode. The reasons that require an admin's action come first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Wait {
-    /// Admins stopped the replication manager.
+    /// An admin stopped the replication manager.
     Stopped,
-    /// No copy, or too few shards, can be read.
+    /// No replica is readable, or too few shards are.
     Unreadable,
-    /// Its members cannot be closed: too few are left that are sound.
+    /// The container cannot be closed, because too few usable replicas are left.
     CannotClose,
-    /// All other datanodes have a replica of it.
+    /// All other datanodes already have a replica of the container.
     NoDatanode,
-    /// There are others, all too full.
+    /// Other datanodes could take a replica, but none has enough free space.
     NoRoom,
-    /// Copies of it fail again and again.
+    /// Replication of the container fails repeatedly.
     Fails,
-    /// The SCM was started and has not heard of enough yet.
+    /// The SCM is still in safe mode after a start.
     SafeMode,
-    /// Not all containers were looked at since the datanode is to leave.
+    /// The replication manager has not checked all containers since the operation started.
     Counting,
-    /// Members are still being closed.
+    /// The container's replicas are still being closed.
     Closing,
-    /// A datanode that may have it was not heard of; it is given up in a while.
+    /// A datanode that may have a replica has not reported. The wait ends when it reports or becomes DEAD.
     Silent,
-    /// Its turn will come.
+    /// The container is queued for replication.
     Queued,
-    /// A copy is on its way.
+    /// A replication task is in progress.
     Copying,
-    /// The members have yet to take the blocks and deletes that only some replicas hold.
+    /// The members still have to merge blocks and deletes that only some replicas hold.
     Merging,
-    /// A copy is there, and the record about to change.
+    /// The new replica exists, and the container's membership is about to be updated.
     Settling,
 }
 
 impl Wait {
-    /// For programs.
+    /// Returns the machine-readable name of the reason.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Stopped => "REPLICATION_MANAGER_STOPPED",
@@ -68,27 +69,29 @@ impl Wait {
         }
     }
 
-    /// For people.
+    /// Returns a description of the reason for admins.
     pub const fn text(self) -> &'static str {
         match self {
-            Self::Stopped => "the replication manager is stopped: `ozone admin replicationmanager start`",
-            Self::Unreadable => "no copy can be read: bring a datanode back that has one, or give up what was in it",
-            Self::CannotClose => "too few sound replicas are left to close it: bring a datanode back that has one",
-            Self::NoDatanode => "every other datanode in service has a replica: add a datanode",
-            Self::NoRoom => "no other datanode in service has room: add disks or a datanode",
-            Self::Fails => "copies of it fail again and again: see the logs of the datanodes",
+            Self::Stopped => "the replication manager is stopped: run `ozone admin replicationmanager start`",
+            Self::Unreadable => {
+                "no replica is readable: bring back a datanode that has one, or accept the loss of the data"
+            }
+            Self::CannotClose => "too few healthy replicas to close the container: bring back a datanode that has one",
+            Self::NoDatanode => "every other datanode in service already has a replica: add a datanode",
+            Self::NoRoom => "no other datanode in service has enough free space: add disks or a datanode",
+            Self::Fails => "replication fails repeatedly: see the datanode logs",
             Self::SafeMode => "the SCM is in safe mode",
-            Self::Counting => "containers are being looked at",
-            Self::Closing => "it is being closed",
-            Self::Silent => "a datanode that may have it is silent, and given up in a while",
-            Self::Queued => "its turn to be copied will come",
-            Self::Copying => "it is being copied",
-            Self::Merging => "its replicas differ and are being merged; if this lasts, see the logs of the datanodes",
-            Self::Settling => "it is copied",
+            Self::Counting => "the replication manager is still checking containers",
+            Self::Closing => "waiting for replicas to close",
+            Self::Silent => "waiting until a datanode that may have a replica reports or becomes DEAD",
+            Self::Queued => "queued for replication",
+            Self::Copying => "replication is in progress",
+            Self::Merging => "replicas differ and are being merged; if this persists, see the datanode logs",
+            Self::Settling => "replication is complete; waiting for the membership update",
         }
     }
 
-    /// Whether it stays so until somebody does something.
+    /// Returns whether the wait lasts until an admin acts.
     pub const fn needs_admin(self) -> bool {
         matches!(
             self,
@@ -97,22 +100,23 @@ impl Wait {
     }
 }
 
-/// What it depends on besides the container.
+/// The cluster state that [`wait_reason`] needs in addition to the container.
 #[derive(Clone, Copy, Debug)]
 pub struct Around<'a> {
-    /// Whether anything is copied at all.
+    /// Whether the replication manager is running.
     pub repairs: bool,
-    /// Whether a datanode has a copy on its way.
+    /// Whether the container is being replicated to a datanode.
     pub copying: bool,
-    /// How often in a row copies failed.
+    /// Number of consecutive failed replication tasks for the container.
     pub failures: u32,
-    /// Datanodes that take replicas, and whether they have room for this one.
+    /// The datanodes that accept replicas, each with whether it has enough free space for this container.
     pub others: &'a [(DatanodeId, bool)],
-    /// Those that were silent for so long that what they had counts as lost.
+    /// The DEAD datanodes, whose replicas count as lost.
     pub dead: &'a BTreeSet<DatanodeId>,
 }
 
-/// Why a container needs a member that is to leave, and on whose answer that depends.
+/// Returns why a container still needs a member that is leaving service, and the datanodes that the container is
+/// waiting for.
 pub fn wait(container: &Container, holders: &[Holder], around: &Around<'_>) -> (Wait, Vec<DatanodeId>) {
     let members = || holders.iter().filter(|holder| container.has(holder.node));
     if container.state < ContainerState::Closed {
@@ -139,7 +143,7 @@ pub fn wait(container: &Container, holders: &[Holder], around: &Around<'_>) -> (
         };
         missing.renew.is_some() || around.others.iter().any(fits)
     };
-    // Who was dropped while it was written has a replica that is still open, and will do once that is closed.
+    // A datanode that was dropped during a write still has an open replica, which can be reused once it is closed.
     let is_unsettled = |holder: &&Holder| {
         let may_change = match holder.replica {
             Known::Reported(state, _) => matches!(state, ReplicaState::Open | ReplicaState::Closing),
@@ -177,7 +181,9 @@ mod tests {
     const DAMAGED: Known = Known::Reported(ReplicaState::Unhealthy, None);
     const OPEN: Known = Known::Reported(ReplicaState::Open, None);
 
-    /// The first of the members leaves; what is known of their replicas, and of the others whether they have room.
+    /// Returns the wait reason and the number of awaited datanodes while the first member is being decommissioned.
+    /// `replicas` has the status of each member's replica, and `others` says whether each other datanode has free
+    /// space.
     fn check(replication: &str, state: ContainerState, replicas: &[Known], others: &[bool]) -> (Wait, usize) {
         let members = 1..=replicas.len() as u8;
         let container = Container {
@@ -201,10 +207,11 @@ mod tests {
             place: n.into(),
         };
         let holders: Vec<Holder> = members.clone().zip(replicas).map(holder).collect();
-        // Members in service can take nothing more of it.
+        // The members in service are listed too, although they cannot take a second replica.
         let others = members.skip(1).map(|n| (node(n), true)).chain((100..).map(node).zip(others.iter().copied()));
         let others: Vec<_> = others.collect();
-        // Where a member that was heard of has none it is told to close an empty one.
+        // Treat members with a lost replica as DEAD. A live member would be instructed to create an empty closed
+        // replica.
         let dead = (2..).map(node).zip(&replicas[1..]).filter(|(_, replica)| **replica == Known::Lost);
         let dead = dead.map(|(node, _)| node).collect();
         let around = Around { repairs: true, copying: false, failures: 0, others: &others, dead: &dead };
@@ -231,9 +238,9 @@ mod tests {
             (Closed, three(&CLOSED, &CLOSED, &CLOSED), &[true][..], (Wait::Queued, 0)),
             (Closed, three(&CLOSED, &CLOSED, &CLOSED), &[false], (Wait::NoRoom, 0)),
             (Closed, three(&CLOSED, &CLOSED, &CLOSED), &[], (Wait::NoDatanode, 0)),
-            // One whose disk lost it can make it anew.
+            // A member that lost its replica with a disk can receive a new one.
             (Closed, three(&CLOSED, &CLOSED, &lost), &[], (Wait::Queued, 0)),
-            // What is left of it goes elsewhere.
+            // The remaining blocks of the corrupt replica are copied to another datanode.
             (Closed, three(&DAMAGED, &lost, &lost), &[true], (Wait::Queued, 0)),
             (Closed, three(&lost, &lost, &lost), &[true], (Wait::Unreadable, 0)),
             (Closed, three(&DAMAGED, &silent, &lost), &[true], (Wait::Silent, 1)),

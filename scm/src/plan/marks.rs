@@ -1,7 +1,7 @@
-//! Keeps the high-water mark of a container's contents, and detects that all replicas went back in time.
+//! Maintains the high-water mark of a container's contents, and detects that all replicas were rolled back.
 //!
-//! A delete turns a live block into a tombstone or adds a tombstone for an unused id. So neither the number of
-//! tombstones nor the sum of blocks and tombstones ever falls, unless a replica loses state.
+//! A delete turns a live block into a tombstone or adds a tombstone for an unused id. Therefore, neither the number of
+//! tombstones nor the sum of blocks and tombstones ever decreases, unless a replica loses state.
 
 use ozone_common::replication::Redundancy;
 
@@ -12,7 +12,7 @@ use crate::tables::container_mark::Mark;
 /// The result of comparing a container's replicas with its mark.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Review {
-    /// The members hold less than the mark, and no reported replica can make up for that.
+    /// Whether the members hold less than the mark, and no reported replica can supply the difference.
     pub went_back: bool,
     /// The mark to record, if it changes.
     pub update: Option<Mark>,
@@ -26,25 +26,27 @@ fn is_below(mark: &Mark, blocks: u32, deleted: u32) -> bool {
     deleted < mark.deleted || lacks_ids(mark, blocks, deleted)
 }
 
-/// Returns the recorded number of blocks of a packed container's shard, from 1.
+/// Returns the recorded number of blocks in the shard at the 1-based `position` of a packed container.
 pub fn shard_blocks(container: &Container, place: u32) -> Option<u32> {
     container.mark.as_ref()?.shards.get(place.checked_sub(1)? as usize).copied()
 }
 
-/// Whether a shard of a packed container has fewer blocks than were written to it.
+/// Returns whether a shard of a packed container has fewer blocks than were written to it.
 pub fn is_short(container: &Container, place: u32, blocks: u64) -> bool {
     shard_blocks(container, place).is_some_and(|all| blocks < all.into())
 }
 
-/// Whether a replica without blocks is empty because of deletes, as far as the mark can tell.
+/// Returns whether deletes explain why a replica has no blocks. Returns true if the mark cannot decide this.
 pub fn explains_emptiness(container: &Container, deleted: Option<u32>) -> bool {
     let (Some(mark), Some(deleted)) = (&container.mark, deleted) else { return true };
     !mark.is_lost && !is_below(mark, 0, deleted)
 }
 
-/// Returns the mark for a copy that takes over after all members were lost, if the present mark cannot vouch for it.
+/// Returns the new mark for a replica that takes over after all members were lost, if the current mark cannot prove
+/// that the replica is complete.
 ///
-/// The copy may have been dropped from a write. The mark is set above it, so that it counts as incomplete.
+/// The replica may have been dropped from a write. The new mark is set above its contents, so that it counts as
+/// incomplete.
 pub fn for_survivor(comparison: Comparison<'_>, survivor: &Observed) -> Option<Mark> {
     let container = comparison.container;
     let is_unsure = match &container.mark {
@@ -55,7 +57,7 @@ pub fn for_survivor(comparison: Comparison<'_>, survivor: &Observed) -> Option<M
     is_unsure.then(|| Mark { blocks: mark.blocks.max(survivor.blocks + 1), is_final: true, is_lost: true, ..mark })
 }
 
-/// Compares the replicas with the mark. `awaits_member` says that a member may still report a replica.
+/// Compares the replicas with the mark. `awaits_member` is true if a member may still report a replica.
 pub fn review(comparison: Comparison<'_>, awaits_member: bool) -> Review {
     let container = comparison.container;
     let mark = container.mark.clone().unwrap_or_default();
@@ -72,10 +74,10 @@ pub fn review(comparison: Comparison<'_>, awaits_member: bool) -> Review {
     Review { update: review.update.filter(|update| Some(update) != container.mark.as_ref()), ..review }
 }
 
-/// Returns what all `members` hold, unless that is below the mark.
+/// Returns a mark for the contents that all `members` hold, or `None` if that would be below the current mark.
 fn raise(mark: &Mark, members: &[&Observed], is_final: bool) -> Option<Mark> {
     let blocks = members.iter().map(|member| member.blocks).min()?;
-    // `None` is the minimum of options: one datanode that does not count tombstones prevents a mark.
+    // `None` is the smallest `Option`, so one datanode that does not count tombstones prevents a new mark.
     let deleted = members.iter().map(|member| member.deleted).min()??;
     (!is_below(mark, blocks, deleted)).then(|| Mark { blocks, deleted, is_final, ..Mark::default() })
 }
@@ -104,7 +106,7 @@ fn closed(comparison: Comparison<'_>, mark: &Mark, awaits_member: bool) -> Revie
     Review { went_back: false, update: raise(mark, &members, true).filter(|_| is_whole) }
 }
 
-/// Reviews a container whose blocks were found missing. `members` are its sound members.
+/// Reviews a container whose blocks were found missing. `members` are its healthy members.
 fn while_lost(comparison: Comparison<'_>, mark: &Mark, members: &[&Observed]) -> Review {
     let replication = comparison.container.replication;
     let is_readable = members.len() >= replication.readable_from();

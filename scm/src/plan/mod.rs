@@ -1,4 +1,5 @@
-//! Decisions as pure functions of facts: tested by properties, recomputed rather than remembered.
+//! The SCM's decisions as pure functions of their inputs. They are recomputed rather than stored, and covered by
+//! property tests.
 
 pub mod allocation;
 pub mod availability;

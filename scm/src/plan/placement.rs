@@ -1,8 +1,11 @@
-//! Which nodes a new container goes to.
+//! Chooses the datanodes for a new container.
 //!
-//! Nodes that are healthy, not excluded and have room are candidates; suspects (their stream just broke) are taken only to reach
-//! `min_replicas`. Members are kept apart ([`super::spread`]); among those equally far apart load and free space decide, by the better of two random draws: always the best one would send every
-//! new container to the same node until its load is seen.
+//! A datanode is eligible if it is healthy, is not excluded and has enough free space. Suspect datanodes, such as one
+//! whose stream just broke, are used only to reach `min_replicas`.
+//!
+//! Members are spread over failure domains ([`super::spread`]). Among equally well spread datanodes, placement picks
+//! two at random and takes the better one by load and free space. Always taking the best datanode would send every new
+//! container to it until its reports show the load.
 
 use std::fmt;
 
@@ -13,67 +16,68 @@ use ozone_common::{Error, ErrorCode, RetryClass};
 
 use super::spread::{Place, crowd};
 
-/// What is known of a node.
+/// The properties of a datanode that placement uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Candidate {
-    /// Which.
+    /// The datanode's id.
     pub id: DatanodeId,
-    /// Its heartbeats come in time.
+    /// Whether its heartbeats arrive on time.
     pub healthy: bool,
-    /// Its stream broke and did not come back yet, or it failed a writer lately.
+    /// Whether its heartbeat stream is down, or a writer recently reported a failure on it.
     pub suspect: bool,
-    /// The caller wants none of it.
+    /// Whether the caller excluded the datanode.
     pub excluded: bool,
-    /// Bytes that its disk volumes still take,
+    /// Free space on its disk volumes in bytes.
     pub available: u64,
-    /// of these on each of [`Media::ALL`],
+    /// Free space in bytes on each media type, in the order of [`Media::ALL`].
     pub available_on: [u64; 2],
-    /// and their size.
+    /// Total capacity of its disk volumes in bytes.
     pub capacity: u64,
-    /// Where it stands.
+    /// The datanode's rack and machine.
     pub place: Place,
-    /// Replicas there that take writes.
+    /// Number of its replicas that accept writes.
     pub open_replicas: usize,
 }
 
 impl Candidate {
-    /// Bytes that its disk volumes on `media` take; on any, where that is `None`.
+    /// Returns the free bytes on disk volumes of type `media`, or on all disk volumes if `media` is `None`.
     pub fn room(&self, media: Option<Media>) -> u64 {
         let on = Media::ALL.iter().zip(self.available_on).find(|(one, _)| media == Some(**one));
         on.map_or(self.available, |(_, available)| available)
     }
 
-    /// The part of its disks that is taken.
+    /// Returns the fraction of the datanode's capacity that is not free.
     pub fn fullness(&self) -> f64 {
         1.0 - self.available as f64 / self.capacity.max(1) as f64
     }
 }
 
-/// How full each of the nodes is that balance is about. Those without a disk that works, or not heard of, are neither full nor empty.
+/// Returns the utilization of each datanode that takes part in balancing. Datanodes that are not healthy or have no
+/// working disk are left out.
 pub fn fullness(candidates: &[Candidate]) -> impl Iterator<Item = f64> + Clone {
     candidates.iter().filter(|candidate| candidate.healthy && candidate.capacity > 0).map(Candidate::fullness)
 }
 
-/// The mean of [`fullness`].
+/// Returns the mean of [`utilizations`].
 pub fn mean_fullness(candidates: &[Candidate]) -> f64 {
     let each = fullness(candidates);
     each.clone().sum::<f64>() / each.count().max(1) as f64
 }
 
-/// Why no container can be placed; counts are of nodes.
+/// The datanode counts that explain why no container can be placed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Insufficient {
-    /// For which replication.
+    /// The requested replication.
     pub replication: Replication,
-    /// Least number of candidates.
+    /// Minimum number of usable datanodes.
     pub needed: usize,
-    /// Registered since start.
+    /// Number of candidates that have registered since the SCM started.
     pub known: usize,
-    /// Of these, healthy.
+    /// Number of registered datanodes that are healthy.
     pub healthy: usize,
-    /// Of the healthy, excluded by the caller.
+    /// Number of healthy datanodes that the caller excluded.
     pub excluded: usize,
-    /// Of the rest, without room.
+    /// Number of the remaining healthy datanodes that lack free space.
     pub full: usize,
 }
 
@@ -83,7 +87,7 @@ impl fmt::Display for Insufficient {
         write!(
             f,
             "{replication} needs {needed} datanodes; {known} are known, {healthy} healthy, {excluded} excluded by the caller, \
-             {full} without room"
+             {full} out of space"
         )
     }
 }
@@ -91,7 +95,7 @@ impl fmt::Display for Insufficient {
 impl From<Insufficient> for Error {
     fn from(error: Insufficient) -> Self {
         if error.healthy - error.excluded >= error.needed {
-            // It takes somebody's hand, which callers had better not wait for.
+            // Only free space is lacking. An admin has to fix that, so callers should not retry.
             return Error::new(ErrorCode::DiskFull, error.to_string()).with_retry(RetryClass::Never);
         }
         let mut error = Error::new(ErrorCode::InsufficientDatanodes, error.to_string());
@@ -100,14 +104,16 @@ impl From<Insufficient> for Error {
     }
 }
 
-/// What a refused caller is told to wait.
+/// Delay after which a caller should retry a rejected allocation.
 pub const RETRY_AFTER_MS: u32 = 200;
 
-/// Nodes on which blocks may be written now, sorted: those that containers may be opened on or go on being used. Only those with room on the media that the
-/// replication names, where these are enough for all replicas.
+/// Returns the datanodes on which containers can be opened or written now, sorted by id.
+///
+/// If the replication names a media type, and enough datanodes for all replicas have free space on it, only those
+/// datanodes are returned.
 ///
 /// # Errors
-/// Where they are fewer than `needed`.
+/// Fails if fewer than `needed` datanodes are usable.
 pub fn usable(
     replication: Replication,
     needed: usize,
@@ -132,7 +138,7 @@ pub fn usable(
         return Err(error);
     }
     pool.retain(|c| c.room(media) >= min_available);
-    // Suspects come last, and only as many as are needed.
+    // Sort suspect datanodes last, and keep only as many of them as are needed.
     pool.sort_by_key(|c| (c.suspect, c.id));
     let sound = pool.iter().filter(|c| !c.suspect).count();
     pool.truncate(sound.max(needed));
@@ -140,8 +146,8 @@ pub fn usable(
     Ok(pool)
 }
 
-/// Chooses members out of [`usable`] nodes: as many as the replication has, fewer (a degraded container) where there are not more.
-/// `draw(n)` gives a random number below `n`.
+/// Chooses the members of a new container from the result of [`select_usable`]. If there are fewer usable datanodes
+/// than replicas, all are chosen and the container is degraded. `random_below(n)` returns a random number below `n`.
 pub fn place(replication: Replication, usable: &[Candidate], draw: &mut dyn FnMut(u64) -> u64) -> Vec<DatanodeId> {
     let mut pool = usable.to_vec();
     let (mut members, mut taken) = (Vec::with_capacity(replication.replicas()), Vec::new());
@@ -158,7 +164,7 @@ pub fn place(replication: Replication, usable: &[Candidate], draw: &mut dyn FnMu
     members
 }
 
-/// Less load first; at equal load more space.
+/// Returns whether `a` is a worse choice than `b`: it has more open replicas, or equally many and less free space.
 fn worse(a: &Candidate, b: &Candidate) -> bool {
     (a.open_replicas, std::cmp::Reverse(a.available)) > (b.open_replicas, std::cmp::Reverse(b.available))
 }
@@ -217,12 +223,12 @@ mod tests {
                 Err(error) => {
                     prop_assert!(fitting < needed);
                     prop_assert_eq!(error.known, all.len());
-                    prop_assert_eq!(error.healthy - error.excluded - error.full, fitting, "the message's numbers add up");
+                    prop_assert_eq!(error.healthy - error.excluded - error.full, fitting, "the counts in the error add up");
                 }
                 Ok(pool) => {
                     prop_assert!(pool.iter().all(|c| fit(&c)));
                     prop_assert_eq!(pool.len(), sound.max(needed));
-                    prop_assert!(pool.iter().filter(|c| !c.suspect).count() == sound, "no sound one is left out");
+                    prop_assert!(pool.iter().filter(|c| !c.suspect).count() == sound, "every usable datanode that is not suspect is included");
                     prop_assert!(pool.is_sorted_by(|a, b| a.id < b.id));
                     let mut state = seed;
                     let members = place(replication, &pool, &mut |n| {
@@ -307,10 +313,10 @@ mod tests {
         nodes[2].available = 0;
         let refused = |nodes: &[Candidate]| Error::from(usable(Replication::THREE, 2, 1, nodes).unwrap_err());
         let error = refused(&nodes);
-        assert_eq!(error.code, ErrorCode::DiskFull, "space is all that lacks");
+        assert_eq!(error.code, ErrorCode::DiskFull, "only free space is lacking");
         assert_eq!(
             error.message,
-            "RATIS/THREE needs 2 datanodes; 4 are known, 3 healthy, 1 excluded by the caller, 1 without room"
+            "RATIS/THREE needs 2 datanodes; 4 are known, 3 healthy, 1 excluded by the caller, 1 out of space"
         );
         nodes[3].healthy = false;
         assert_eq!(refused(&nodes).code, ErrorCode::InsufficientDatanodes);

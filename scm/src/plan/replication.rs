@@ -1,12 +1,19 @@
-//! What a closed container needs so that it has as many copies as it should. Of shards see [`super::shards`].
+//! Plans the repair of a closed container, so that it has the right number of replicas. Erasure-coded containers are
+//! planned in [`super::shards`].
 //!
 //! ```text
-//!  too few copies ─▶ copy to another node ─▶ its replica has a member's digest: it becomes a member ─▶ members that are lost or leave go ─▶ what is no member's is removed
+//!  too few replicas
+//!    ─▶ replicate to another datanode
+//!    ─▶ the new replica has a member's digest, so its datanode becomes a member
+//!    ─▶ lost and decommissioning members are dropped
+//!    ─▶ replicas on non-members are removed
 //! ```
-//! [`super::compare`] then takes out every step that would give up a replica with unique data.
-//! Each step is decided anew from the record and from what is reported, so nothing has to be remembered.
 //!
-//! Once no copy is whole, what is left is kept on one node more than copies there should be: what is made of all the others may be whole again.
+//! [`super::compare`] then removes every step that would delete a replica with unique data. Each step is derived from
+//! the container's record and the current reports, so the planner keeps no state.
+//!
+//! If all replicas are corrupt, the remaining data is kept on one more datanode than the replication requires. The
+//! extra replica combines the blocks of all others, and may therefore be complete again.
 
 use ozone_common::id::DatanodeId;
 use ozone_proto::scm::v1::ReplicaState;
@@ -14,32 +21,32 @@ use ozone_proto::scm::v1::ReplicaState;
 use crate::tables::container::Container;
 use crate::tables::operation::Operation;
 
-/// A node that holds a replica, or should.
+/// A datanode that has a replica of a container, or should have one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Holder {
-    /// Who.
+    /// The datanode's id.
     pub node: DatanodeId,
-    /// What admins want of it.
+    /// The datanode's operational state, such as in service or decommissioning.
     pub operation: Operation,
-    /// What is known of its replica.
+    /// The status of its replica.
     pub replica: Known,
-    /// Its place among the members that its replica was made with, from 1; 0 where that is not known.
+    /// The datanode's 1-based position among the members when its replica was created, or 0 if it is unknown.
     pub place: u32,
 }
 
-/// What is known of a replica.
+/// The status of a replica, as far as the SCM can determine it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Known {
-    /// As it was reported; its digest once it is CLOSED.
+    /// The replica was reported with this state. It has a digest once it is CLOSED.
     Reported(ReplicaState, Option<[u8; 32]>),
-    /// Its node was not heard of yet, or is silent, and is not given up.
+    /// The datanode has not reported yet or is missing heartbeats, but is not DEAD.
     Awaited,
-    /// Its node is given up, or does not have it.
+    /// The datanode is DEAD, or does not have the replica.
     Lost,
 }
 
 impl Holder {
-    /// Its digest, where it can be read and copied.
+    /// Returns the replica's digest if the replica is CLOSED, and can therefore be read and replicated.
     pub fn sound(&self) -> Option<&[u8; 32]> {
         match &self.replica {
             Known::Reported(ReplicaState::Closed, digest) => digest.as_ref(),
@@ -47,43 +54,44 @@ impl Holder {
         }
     }
 
-    /// Whether it has what is left of a damaged replica.
+    /// Returns whether the datanode has a corrupt replica, of which some blocks may still be readable.
     pub(crate) fn is_damaged(&self) -> bool {
         matches!(self.replica, Known::Reported(ReplicaState::Unhealthy, _))
     }
 
+    /// Returns whether the replica is healthy, or is assumed to be until its datanode reports.
     pub(super) fn is_there(&self) -> bool {
         self.sound().is_some() || self.replica == Known::Awaited
     }
 
-    /// Whether it is one of the copies that there should be.
+    /// Returns whether the replica counts toward the required number of replicas.
     pub(super) fn counts(&self) -> bool {
         self.is_there() && self.operation == Operation::InService
     }
 
-    /// Whether it has a copy that comes back with its node.
+    /// Returns whether the replica is on a datanode in maintenance, and is expected to return with it.
     pub(super) fn is_away(&self) -> bool {
         self.is_there() && self.operation.is_maintenance()
     }
 }
 
-/// How a container is.
+/// The health of a container, ordered from worst to best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Health {
-    /// No copy can be read, and none is awaited.
+    /// No replica is readable, and none is awaited.
     Missing,
-    /// None is whole, and none is awaited; most of it can still be read.
+    /// All remaining replicas are corrupt, and none is awaited. Most blocks can usually still be read.
     Unhealthy,
-    /// Fewer copies than it should have.
+    /// The container has fewer replicas than required.
     UnderReplicated,
-    /// More.
+    /// The container has more replicas than required.
     OverReplicated,
-    /// As it should be.
+    /// The container has the required number of replicas.
     Healthy,
 }
 
 impl Health {
-    /// Ozone's word for it.
+    /// Returns the name that Apache Ozone uses for this state.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Missing => "MISSING",
@@ -95,49 +103,52 @@ impl Health {
     }
 }
 
-/// A replica that is to be made on another node.
+/// A replica that has to be created.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Missing {
-    /// Which shard, from 1; 0 = a whole copy.
+    /// The 1-based shard to create, or 0 for a full replica.
     pub shard: u32,
-    /// Whose damaged replica may make way for it where no other node can take one.
+    /// A datanode whose corrupt replica may be overwritten if no other datanode can take the new replica.
     pub renew: Option<DatanodeId>,
-    /// Without blocks that are lost it is better than nothing.
+    /// Whether the new replica may omit unrecoverable blocks, because an incomplete replica is better than none.
     pub partial: bool,
 }
 
 impl Missing {
-    /// Whether what a node has of the container already lets it make this.
+    /// Returns whether the replica can be created on `node`, given any replica of the container that `node` already
+    /// has.
     pub fn can_be_on(&self, node: DatanodeId, container: &Container, holders: &[Holder]) -> bool {
         let is_in_the_way = |holder: &Holder| match (self.shard, container.place(node)) {
             (0, _) => holder.replica != Known::Lost,
-            // What others have of old can make way.
+            // An old shard on a non-member can be overwritten.
             (_, 0) => false,
-            // A member is for its own shard alone.
+            // A member can store only its own shard.
             (shard, place) => place != shard || holder.replica != Known::Lost,
         };
         !holders.iter().any(|holder| holder.node == node && is_in_the_way(holder))
     }
 }
 
-/// What is to be done.
+/// The next repair steps for a container.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
-    /// How it is.
+    /// The container's current health.
     pub health: Health,
-    /// Replicas that can be read.
+    /// Number of members with a healthy replica.
     pub sound: usize,
-    /// What is to be made.
+    /// The replicas to create.
     pub missing: Vec<Missing>,
-    /// Who has a replica that differs from the members', and may be all that is needed once it is brought up to date.
+    /// A datanode whose replica differs from the members' replicas. Once it has caught up, a new replica may be
+    /// unnecessary.
     pub update: Option<DatanodeId>,
-    /// Its members from now on, where they change.
+    /// The container's new members, if they change.
     pub members: Option<Vec<DatanodeId>>,
-    /// Whose replicas are to be removed.
+    /// The datanodes whose replicas are to be removed.
     pub remove: Vec<DatanodeId>,
 }
 
-/// Plans the next step of a CLOSED container. `holders` are its members and all who reported a replica.
+/// Plans the next steps for a CLOSED container. `holders` contains its members and all other datanodes that reported a
+/// replica.
 pub fn plan(container: &Container, holders: &[Holder]) -> Plan {
     match container.replication.scheme() {
         Some(_) => super::shards::plan(container, holders),
@@ -145,12 +156,12 @@ pub fn plan(container: &Container, holders: &[Holder]) -> Plan {
     }
 }
 
-/// What is to be done once all members are damaged or lost.
+/// Plans the repair of a container whose members are all corrupt or lost.
 fn plan_damaged(container: &Container, holders: &[Holder]) -> Plan {
     let damaged =
         |member: bool| holders.iter().filter(move |holder| container.has(holder.node) == member && holder.is_damaged());
     let serves = |holder: &&Holder| holder.operation == Operation::InService;
-    // Made of the others, with nothing missing.
+    // A replica is complete if it was built from the corrupt ones and no block is missing.
     let is_whole = |holder: &&Holder| {
         let same = |of: &Holder| matches!(&of.replica, Known::Reported(_, digest) if digest.as_ref() == holder.sound());
         !container.has(holder.node) && holder.sound().is_some() && damaged(true).any(same)
@@ -163,7 +174,8 @@ fn plan_damaged(container: &Container, holders: &[Holder]) -> Plan {
         let lacking = all.saturating_sub(damaged(true).filter(serves).count());
         let others: Vec<DatanodeId> = damaged(false).filter(serves).map(|holder| holder.node).collect();
         match (lacking, &others[..]) {
-            // It came back, and may have what the rest do not: it is kept together with what is made of all.
+            // A former member returned and may have blocks that the others lack. Keep it, and build a new replica from
+            // all of them.
             (0, [_]) => missing = 1,
             (0, both) => after.extend(both),
             (_, some) => {
@@ -175,7 +187,7 @@ fn plan_damaged(container: &Container, holders: &[Holder]) -> Plan {
         if missing == 0 {
             after.retain(|node| of(node).is_none_or(|holder| holder.operation != Operation::Decommissioning));
         }
-        // Who lost theirs may come back with a whole one.
+        // Members that lost their replica may return with a complete one, so drop them only if the list grows too long.
         while after.len() > 2 * all
             && let Some(at) = after.iter().position(|node| of(node).is_none_or(|holder| !holder.is_damaged()))
         {
@@ -199,7 +211,7 @@ fn plan_copies(container: &Container, holders: &[Holder]) -> Plan {
         return plan_damaged(container, holders);
     }
     let sound = members().filter(|holder| holder.sound().is_some()).count();
-    // A member that is away for a while needs no substitute while enough others are there.
+    // A member in maintenance needs no replacement as long as enough other replicas are available.
     let away = members().filter(|holder| holder.is_away()).count();
     let all = container.replication.replicas();
     let needed = all.saturating_sub(away).max(all.min(2));
@@ -213,7 +225,7 @@ fn plan_copies(container: &Container, holders: &[Holder]) -> Plan {
 
     let mut after: Vec<DatanodeId> = container.members.clone();
     after.extend(&adopted);
-    // Who is only awaited stands in for nobody who is there.
+    // Do not drop a live replica in favor of one whose datanode has not reported yet.
     let firm = |holder: &Holder| holder.counts() && holder.sound().is_some();
     if members().filter(|holder| firm(holder)).count() + adopted.len() >= needed {
         let stays = |node: &DatanodeId| {
@@ -221,7 +233,8 @@ fn plan_copies(container: &Container, holders: &[Holder]) -> Plan {
             holder.is_none_or(|holder| holder.counts() || holder.is_away())
         };
         after.retain(stays);
-        // One too many: who is not there, else the last that came. Those that are away count for nothing until they are back.
+        // Drop surplus members: first an unconfirmed one, otherwise the newest. Members in maintenance are not counted
+        // until they return.
         let find = |node: &DatanodeId| holders.iter().find(|holder| holder.node == *node && holder.counts());
         while after.iter().filter(|node| find(node).is_some()).count() > all {
             let absent = after.iter().rposition(|node| find(node).is_some_and(|holder| !firm(holder)));
@@ -232,11 +245,12 @@ fn plan_copies(container: &Container, holders: &[Holder]) -> Plan {
     let changed = after != container.members;
     let closed = |holder: &&Holder| holder.sound().is_some() && holder.operation == Operation::InService;
     let update = outsiders().filter(closed).find(|holder| !same(holder)).map(|holder| holder.node);
-    // What is damaged may still have blocks that two others lost.
+    // A corrupt replica may have blocks that another replica lost, so overwrite it only if at least two others exist.
     let reported = holders.iter().filter(|holder| matches!(holder.replica, Known::Reported(..))).count();
     let mut renewed = holders.iter().filter(|holder| holder.is_damaged() && holder.operation == Operation::InService);
     let renew = renewed.next().filter(|_| reported > 2).map(|holder| holder.node);
-    // Removed only once the record says who stays, and all of these were heard of.
+    // Remove replicas only after the record has the final membership and enough members have reported a healthy
+    // replica.
     let settled = !changed && counted >= needed && sound >= needed.min(container.members.len());
     let remove = outsiders().filter(|holder| settled && matches!(holder.replica, Known::Reported(..)));
     let remove: Vec<DatanodeId> = remove.map(|holder| holder.node).collect();
@@ -313,15 +327,17 @@ mod tests {
         ]
     }
 
-    /// A cluster in small that does what is planned: copies appear, removed replicas go.
-    /// Without `others` there is no node that has none of it. Damaged replicas are `complete` where none lost what all others did.
+    /// Executes plans on a model cluster until no step is left, and returns the last plan.
+    ///
+    /// `has_spare` says whether datanodes without a replica are available. `complete` says whether every block survives
+    /// on at least one of the corrupt replicas.
     fn settle(container: &mut Container, holders: &mut Vec<Holder>, others: bool, complete: bool) -> Plan {
         for _ in 0..20 {
             let plan = plan(container, holders);
             let readable = |holder: &&Holder| container.has(holder.node) && holder.sound().is_some();
             let before = holders.iter().filter(readable).count();
             if let Some(members) = &plan.members {
-                assert!(plan.remove.is_empty(), "first the record");
+                assert!(plan.remove.is_empty(), "the membership changes before any replica is removed");
                 container.members.clone_from(members);
             } else if plan.missing.is_empty() && plan.remove.is_empty() {
                 return plan;
@@ -340,13 +356,13 @@ mod tests {
             }
             if !others && let Some(first) = plan.missing.first() {
                 let Some(node) = plan.update.or(first.renew) else { return plan };
-                let at = holders.iter().position(|holder| holder.node == node).expect("it holds something");
+                let at = holders.iter().position(|holder| holder.node == node).expect("the target has a replica");
                 assert!(!container.has(node) || holders[at].sound().is_none());
-                holders[at].replica = source.expect("a copy has a source").replica;
+                holders[at].replica = source.expect("a new replica has a source").replica;
                 continue;
             }
             for _ in &plan.missing {
-                let source = source.clone().expect("a copy has a source");
+                let source = source.clone().expect("a new replica has a source");
                 let n = (1..=250).find(|n| holders.iter().all(|holder| holder.node != node(*n))).unwrap();
                 holders.push(Holder { node: node(n), operation: Operation::InService, ..source });
             }
@@ -354,11 +370,11 @@ mod tests {
             holders.retain(|holder| !plan.remove.contains(&holder.node));
             let members = || holders.iter().filter(|holder| container.has(holder.node));
             let after = members().filter(|holder| holder.sound().is_some()).count();
-            // One that is off for maintenance comes back.
+            // A member that is offline for maintenance will return.
             let off = members().filter(|holder| holder.sound().is_none() && holder.is_away()).count();
-            assert!(after + off >= before.min(3), "{before} readable copies, then {after}: {plan:?}");
+            assert!(after + off >= before.min(3), "{before} readable replicas, then {after}: {plan:?}");
         }
-        panic!("it never settles: {container:?} {holders:?}");
+        panic!("the repair does not converge: {container:?} {holders:?}");
     }
 
     proptest! {
@@ -375,7 +391,8 @@ mod tests {
             let damaged = holders.iter().filter(|holder| holder.is_damaged()).count();
             let left = holders.iter().take(members).filter(|holder| holder.is_damaged()).count();
             let is_whole = |holder: &Holder| holder.operation == Operation::InService && holder.sound() == Some(&[1; 32]);
-            // Of so many every block can be read that is left of any: they are not joined in one more.
+            // With exactly 4 or 6 corrupt replicas, the planner keeps them all as members and builds no combined
+            // replica.
             let serving = holders.iter().filter(|holder| holder.is_damaged() && holder.operation == Operation::InService).count();
             let comes_back = others && complete && ![4, 6].contains(&serving) || holders.iter().any(is_whole);
             let plan = settle(&mut container, &mut holders, others, complete);

@@ -1,47 +1,48 @@
-//! When the SCM knows enough after its start to hand out blocks.
+//! The rules that decide when the SCM has received enough reports after startup to allocate blocks.
 //!
-//! Only allocation waits: reads and deletes never do. What cannot come is not waited for: a container that no node ever reported, one that was
-//! empty when it closed, and one that is being deleted hold nothing that could be missing.
+//! Only allocation waits for safe mode; reads and deletes never do. Safe mode does not wait for containers that have no
+//! data to lose: containers that no datanode ever reported, that were empty when they closed, or that are being
+//! deleted.
 
 use crate::tables::container::{Container, ContainerState};
 
-/// What is known so far.
+/// The counts that the rules evaluate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Facts {
-    /// Datanodes registered since start and healthy.
+    /// Number of healthy datanodes that have registered since startup.
     pub datanodes: usize,
-    /// Containers that [`expects`] a report.
+    /// Number of containers for which [`expects_report`] is true.
     pub containers: u64,
-    /// Of these, those with at least one replica reported.
+    /// Number of expected containers that have at least one reported replica.
     pub reported: u64,
 }
 
-/// How much is enough.
+/// The thresholds for leaving safe mode.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Limits {
-    /// Datanodes.
+    /// Minimum number of datanodes.
     pub datanodes_min: usize,
-    /// Part of the containers, 0 to 1.
+    /// Minimum fraction of the containers (0 to 1) that must have a reported replica.
     pub reported_min: f64,
 }
 
-/// A rule and how far it is from holding.
+/// The result of evaluating one safe mode rule.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Rule {
-    /// Its name, as Ozone's admins know it.
+    /// The rule's name, which is the same as in Apache Ozone.
     pub name: &'static str,
-    /// Whether it holds.
+    /// Whether the rule is satisfied.
     pub satisfied: bool,
-    /// For people.
+    /// A description of the rule's progress for admins.
     pub status: String,
 }
 
-/// Whether a replica of this container is to be expected.
+/// Returns whether safe mode waits for a replica of this container to be reported.
 pub fn expects(container: &Container) -> bool {
     container.reported && container.state <= ContainerState::Closed
 }
 
-/// The rules. Safe mode ends when all hold.
+/// Evaluates all rules. Safe mode ends when all of them are satisfied.
 pub fn rules(facts: &Facts, limits: &Limits) -> Vec<Rule> {
     let Facts { datanodes, containers, reported } = *facts;
     let needed = containers_needed(containers, limits.reported_min);
@@ -59,7 +60,7 @@ pub fn rules(facts: &Facts, limits: &Limits) -> Vec<Rule> {
     ]
 }
 
-/// Rounded up, so that 1.0 means all; never more than there are.
+/// Returns `fraction` of `containers`. Rounds up, so that 1.0 requires all containers, but never exceeds their number.
 fn containers_needed(containers: u64, part: f64) -> u64 {
     ((containers as f64 * part.clamp(0.0, 1.0)).ceil() as u64).min(containers)
 }
@@ -103,7 +104,7 @@ mod tests {
         fn more_reports_never_break_a_rule_and_all_reports_satisfy(containers in 0..1_000_000u64, reported in 0..1_000_000u64, part in 0.0..1.5f64) {
             let limits = Limits { datanodes_min: 0, reported_min: part };
             let ok = |reported| rules(&Facts { datanodes: 0, containers, reported }, &limits)[1].satisfied;
-            prop_assert!(ok(containers), "it never waits for what cannot come");
+            prop_assert!(ok(containers), "the rule is satisfied once all containers are reported");
             let reported = reported.min(containers);
             prop_assert!(!ok(reported) || reported == containers || ok(reported + 1));
             prop_assert!(!ok(reported) || reported as f64 >= containers as f64 * part.min(1.0) - 0.001);

@@ -1,8 +1,12 @@
-//! What a closed, erasure-coded container needs so that each of its shards is there.
+//! Plans the repair of a closed erasure-coded container, so that each of its shards exists.
 //!
-//! The place of a member is the shard that it has, so members are replaced and never dropped:
+//! A member's position determines its shard, so members are replaced but never dropped:
+//!
 //! ```text
-//!  a shard is lost, or its node leaves ─▶ another node makes it, or copies it ─▶ that node takes the place ─▶ what is no member's is removed
+//!  a shard is lost, or its datanode is leaving service
+//!    ─▶ another datanode reconstructs or copies the shard
+//!    ─▶ that datanode takes over the member's position
+//!    ─▶ shards on non-members are removed
 //! ```
 
 use ozone_common::id::DatanodeId;
@@ -11,19 +15,20 @@ use super::replication::{Health, Holder, Known, Missing, Plan};
 use crate::tables::container::Container;
 use crate::tables::operation::Operation;
 
-/// As [`super::replication::plan`].
+/// Plans the next steps for an erasure-coded container. See [`super::replication::plan`] for the arguments.
 pub(super) fn plan(container: &Container, holders: &[Holder]) -> Plan {
-    // Who has another shard than its place says has none that counts.
+    // Ignore a member's replica if it is not the shard that belongs to the member's position.
     let of = |(node, shard): (&DatanodeId, u32)| {
         holders.iter().find(|holder| holder.node == *node && [0, shard].contains(&holder.place))
     };
     let members = || container.members.iter().zip(1..).map(of);
     let readable_from = container.replication.readable_from();
-    // What is left of damaged ones serves where there are too few others.
+    // Corrupt shards can serve as sources if there are too few healthy ones.
     let usable = members().flatten().filter(|holder| holder.sound().is_some() || holder.is_damaged()).count();
     let sound = members().flatten().filter(|holder| holder.sound().is_some()).count();
     let there = members().flatten().filter(|holder| holder.is_there() || holder.is_damaged()).count();
-    // While some are away, one more at least may be lost: so many of them need a substitute.
+    // During maintenance, the container must survive the loss of one more shard. `shortfall` is the number of members
+    // in maintenance that need a replacement to ensure that.
     let serving = members().flatten().filter(|holder| holder.sound().is_some() && !holder.is_away()).count();
     let mut short = (readable_from + 1).saturating_sub(serving);
 
@@ -48,11 +53,12 @@ pub(super) fn plan(container: &Container, holders: &[Holder]) -> Plan {
         }
         let is_left =
             |holder: &&Holder| holder.place == shard && holder.is_damaged() && holder.operation == Operation::InService;
-        // What is left of a shard stands in for none, and is replaced all the same.
+        // If the member has nothing, a corrupt shard on a non-member takes its position, but still has to be replaced.
         let has_some = member.is_some_and(|holder| holder.is_there() || holder.is_damaged());
         let left = outsiders().find(is_left).filter(|_| !has_some).inspect(|other| *place = other.node);
         let is_of_no_use = |holder: &&Holder| matches!(holder.replica, Known::Reported(..)) && holder.sound().is_none();
-        // It loses what it has before it gets the new one: the sound ones have to do without it.
+        // A datanode deletes its old shard before it builds the new one, so the healthy shards alone must be
+        // sufficient.
         let renewed = member.filter(|holder| {
             sound >= readable_from && is_of_no_use(holder) && holder.operation == Operation::InService
         });
@@ -129,7 +135,7 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig { cases: 20_000, failure_persistence: None, ..ProptestConfig::default() })]
-        /// A cluster in small that does what is planned, with `spare` nodes that have nothing of the container.
+        /// Executes plans on a model cluster that has `spare` datanodes without a shard of the container.
         #[test]
         fn every_shard_comes_back_while_enough_are_left(
             all in prop::collection::vec(holder(), SHARDS), old in prop::collection::vec(1..=SHARDS as u32, 0..3), spare in 0..6_usize,
@@ -139,7 +145,7 @@ mod tests {
                 node: node(shard as usize), operation, replica: known.unwrap_or_else(|| closed(shard)), place: shard,
             };
             let mut holders: Vec<Holder> = (1..).zip(all).map(member).collect();
-            // Nodes that came back with what has another place by now.
+            // Former members that returned with a shard whose position now belongs to another datanode.
             let back = old.iter().enumerate().map(|(n, shard)| Holder {
                 node: node(100 + n), operation: Operation::InService, replica: closed(*shard), place: *shard,
             });
@@ -155,9 +161,9 @@ mod tests {
             for _ in 0..30 {
                 let before = readable(&container, &holders);
                 let now = plan(&container, &holders);
-                prop_assert_eq!(now.sound, before, "members are at the places of their shards");
+                prop_assert_eq!(now.sound, before, "each member's position matches its shard");
                 if let Some(members) = now.members {
-                    prop_assert!(now.remove.is_empty(), "first the record");
+                    prop_assert!(now.remove.is_empty(), "the membership changes before any shard is removed");
                     container.members = members;
                     prop_assert!(readable(&container, &holders) >= before);
                     continue;
@@ -173,18 +179,18 @@ mod tests {
                     let awaited = holders.iter().filter(|holder| container.has(holder.node) && holder.replica == Known::Awaited).count();
                     match now.health {
                         Health::Missing => prop_assert!(before + awaited < 3),
-                        // Too few for now: those that are awaited may bring it back.
+                        // Too few shards are readable now, but the awaited datanodes may still report theirs.
                         Health::UnderReplicated => prop_assert!(before < 3),
                         _ => prop_assert!(now.health == Health::Healthy && before + awaited == SHARDS),
                     }
                     return Ok(());
                 };
-                prop_assert!(before >= 3, "a shard is made of three others");
+                prop_assert!(before >= 3, "reconstruction needs three other shards");
                 let Some(target) = spare.pop().or(first.renew) else { return Ok(()) };
                 holders.retain(|holder| holder.node != target);
                 holders.push(Holder { node: target, operation: Operation::InService, replica: closed(first.shard), place: first.shard });
             }
-            prop_assert!(false, "it never settles: {container:?} {holders:?}");
+            prop_assert!(false, "the repair does not converge: {container:?} {holders:?}");
         }
     }
 
@@ -200,7 +206,10 @@ mod tests {
             };
             let plan = plan(&container(), &(1..=SHARDS).map(holder).collect::<Vec<_>>());
             assert_eq!(plan.missing.len(), damaged);
-            assert!(plan.missing.iter().all(|missing| missing.renew.is_some() == (damaged <= 2)), "{damaged} damaged");
+            assert!(
+                plan.missing.iter().all(|missing| missing.renew.is_some() == (damaged <= 2)),
+                "{damaged} corrupt shards"
+            );
         }
     }
 

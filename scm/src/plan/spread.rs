@@ -1,28 +1,29 @@
-//! Replicas apart from each other: on machines, and in racks, that do not go down together.
+//! Spreads replicas over failure domains: machines and racks that fail independently.
 //!
-//! New ones go where the fewest of the others are: first by machine, then by rack. One that is there is moved only where the loss of one machine or rack would cost too
-//! much: a cluster that grows by a rack has nothing to copy for that.
+//! A new replica goes to the datanode that shares its machine, and then its rack, with the fewest other replicas. An
+//! existing replica is moved only if the loss of one machine or rack would lose too many replicas. Adding a rack to a
+//! cluster therefore does not by itself move well-spread replicas.
 
 use std::collections::BTreeSet;
 
 use ozone_common::replication::Replication;
 
-/// Where a node stands; equal numbers are equal places.
+/// The rack and the machine of a datanode, as numeric ids.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Place {
-    /// Nodes that lose network or power together.
+    /// The rack's id. Datanodes in one rack lose network or power together.
     pub rack: u32,
-    /// Nodes that are one computer.
+    /// The machine's id. Datanodes with the same id run on one physical computer.
     pub machine: u32,
 }
 
-/// How many of `others` would go down with `place`: its machine, then its rack.
+/// Returns how many of `others` share the machine of `domain`, and how many share its rack.
 pub fn crowd(place: Place, others: &[Place]) -> (usize, usize) {
     let count = |same: fn(&Place, &Place) -> bool| others.iter().filter(|other| same(other, &place)).count();
     (count(|a, b| a.machine == b.machine), count(|a, b| a.rack == b.rack))
 }
 
-/// How many places there are.
+/// The numbers of racks and machines in a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Extent {
     racks: usize,
@@ -30,17 +31,17 @@ pub struct Extent {
 }
 
 impl Extent {
-    /// Of a cluster with nodes at these places.
+    /// Counts the distinct racks and machines in the failure domains of all datanodes.
     pub fn of(all: &[Place]) -> Self {
         let distinct = |of: fn(&Place) -> u32| all.iter().map(of).collect::<BTreeSet<u32>>().len().max(1);
         Self { racks: distinct(|place| place.rack), machines: distinct(|place| place.machine) }
     }
 }
 
-/// Which of the `members` stands where too many do, in a cluster of that extent; the last one.
+/// Returns the index of the last member whose machine or rack holds too many of the container's replicas.
 pub fn misplaced(replication: Replication, members: &[Place], cluster: Extent) -> Option<usize> {
     let count = members.len();
-    // A rack may hold what can be done without, or its share.
+    // A rack may hold as many replicas as the container can afford to lose, or its even share if that is larger.
     let spare = count.saturating_sub(replication.readable_from());
     let in_rack = count.div_ceil(cluster.racks).max(spare).max(1);
     let in_machine = count.div_ceil(cluster.machines).max(1);

@@ -19,7 +19,7 @@ use crate::tables::marks::{self, TIMELINE};
 use crate::tables::sequence::Sequence;
 use crate::tables::{container, node};
 
-/// Refuses a change that the OM asks for if the SCM lacks something that the OM or a datanode has seen.
+/// Rejects a change that the OM requests if the SCM lacks state that the OM or a datanode has seen.
 pub(crate) async fn admit_om(scm: &Scm, marks: Option<wire::Marks>) -> Result<()> {
     observe(scm, Witness::Om, Evidence::of(marks));
     require_current(scm).await
@@ -36,7 +36,7 @@ pub(crate) fn with_marks(scm: &Scm, response: Bytes) -> Result<Bytes> {
 }
 
 pub(crate) async fn compare(scm: &Scm, request: &wire::CompareMarks) -> Result<wire::MarksCompared> {
-    // ORDER: before the marks are read, so that `false` means that they include a datanode's.
+    // ORDER: check this before reading the marks, so that `false` means that the marks include a datanode's evidence.
     let datanodes_pending = datanodes_pending(scm)?;
     scm.log.read_barrier().await?;
     observe(scm, Witness::Om, Evidence::of(request.marks));

@@ -1,11 +1,12 @@
-//! Detects that the SCM or a datanode started on older state, and fences the SCM if it did (docs/operations/rollback.md).
+//! Detects that the SCM or a datanode started on older state, and fences the SCM if it did
+//! (docs/operations/rollback.md).
 //!
 //! The OM and the datanodes are *witnesses*: they present the latest state of the SCM that they have seen. While the
-//! SCM's rows lack something that a witness has seen, the SCM is *behind*. It then issues no ids, accepts no deletes
-//! and sends no commands to datanodes, but it still answers reads.
+//! SCM's tables lack something that a witness has seen, the SCM is *behind*. It then issues no ids, accepts no deletes
+//! and sends no commands to datanodes, but it still serves reads.
 //!
-//! A follower that lags, or a deposed leader, also lacks what witnesses have seen. That resolves itself when it catches
-//! up, so the condition is reported only after a read barrier ([`require_current`]).
+//! A lagging follower or a deposed leader also lacks state that witnesses have seen. That resolves itself when the
+//! member catches up, so the condition is reported only after a read barrier ([`require_current`]).
 
 pub(crate) mod calls;
 pub(crate) mod monitor;
@@ -49,7 +50,7 @@ impl fmt::Display for Witness {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Evidence {
     seen: HighWater,
-    /// The highest term that a datanode obeyed. It refuses the commands of lower terms.
+    /// The highest term from which a datanode has accepted a command. It rejects commands of lower terms.
     term: u64,
 }
 
@@ -59,7 +60,7 @@ impl Evidence {
         Self { seen: HighWater { mark: scm.into(), container, delete_transaction }, term: 0 }
     }
 
-    /// Describes the first thing that the SCM's rows lack, if any.
+    /// Describes the first part of the evidence that the SCM's tables lack, if any.
     fn missing_from(&self, view: &dyn Read, term: u64) -> ozone_kvstore::Result<Option<String>> {
         let (HighWater { mark, container, .. }, head) = (self.seen, TIMELINE.head(view)?);
         let last_container = Sequence::Container.last(view)?;
@@ -68,22 +69,22 @@ impl Evidence {
         } else if container > last_container {
             Some(format!("has seen container {container}, but the SCM has issued ids only up to {last_container}"))
         } else if self.term > term && mark.recovery >= head.recovery {
-            Some(format!("has obeyed an SCM of term {}, but the SCM is in term {term}", self.term))
+            Some(format!("has accepted commands from an SCM of term {}, but the SCM is in term {term}", self.term))
         } else {
             None
         })
     }
 }
 
-/// What this process has learned from witnesses.
+/// The evidence that this process has received from witnesses.
 #[derive(Default)]
 pub(crate) struct Witnesses(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// Witnesses that have seen more than the rows have. An entry stays after its witness disconnects.
+    /// Witnesses that have seen more than the tables contain. An entry stays after its witness disconnects.
     ahead: BTreeMap<Witness, Evidence>,
-    /// The latest marks of each datanode that supports them, with the run of its process.
+    /// The latest marks of each datanode that supports them, with the incarnation of its process.
     nodes: BTreeMap<DatanodeId, (NodeMarks, [u8; 16])>,
     /// Marks of the OM that datanodes registered with, until the OM has verified that its history contains them. They
     /// are not merged with the stored mark, because a restored OM can overtake them.
@@ -108,9 +109,10 @@ impl Witnesses {
     }
 }
 
-/// Compares the SCM's rows with what `witness` has seen, and suspends the SCM's background work if they lack any of it.
+/// Compares the SCM's tables with the state that `witness` has seen, and suspends the SCM's background work if they
+/// lack any of it.
 pub(crate) fn observe(scm: &Scm, witness: Witness, evidence: Evidence) {
-    // If the rows cannot be read, the SCM stays suspended until `review` can read them and reports the error.
+    // If the tables cannot be read, the SCM stays suspended until `review` can read them and reports the error.
     if matches!(evidence.missing_from(&*scm.log.store(), scm.log.status().term), Ok(None)) {
         return;
     }
@@ -125,7 +127,7 @@ pub(crate) fn observe(scm: &Scm, witness: Witness, evidence: Evidence) {
     scm.leadership.suspend(true);
 }
 
-/// Takes the evidence out of a datanode's report. Must be called before the report's replicas are used.
+/// Extracts the evidence from a datanode's report. Must be called before the report's replicas are used.
 pub(crate) fn observe_report(scm: &Scm, node: DatanodeId, report: &NodeReport) {
     let container = report.containers.iter().map(|replica| replica.container).max().unwrap_or(0);
     let mut evidence = Evidence::default();
@@ -150,8 +152,8 @@ pub(crate) fn observe_report(scm: &Scm, node: DatanodeId, report: &NodeReport) {
     }
 }
 
-/// Drops the evidence that the rows now contain, and resumes background work if none is left. Otherwise returns the
-/// cause and the next step.
+/// Drops the evidence that the tables now contain, and resumes background work if none is left. Otherwise returns a
+/// message with the cause and the admin's next step.
 pub(crate) fn review(scm: &Scm) -> Result<Option<String>> {
     let mut state = scm.witnesses.0.lock();
     let (store, term) = (scm.log.store(), scm.log.status().term);
@@ -170,15 +172,15 @@ pub(crate) fn review(scm: &Scm) -> Result<Option<String>> {
     Ok(None)
 }
 
-/// Returns the cause and the next step if the SCM is behind, as opposed to lagging.
+/// Returns the cause and the admin's next step if the SCM is behind, as opposed to lagging.
 ///
 /// # Errors
-/// Those of the read barrier and of the storage.
+/// Fails if the read barrier fails or the tables cannot be read.
 pub(crate) async fn behind(scm: &Scm) -> Result<Option<String>> {
     if review(scm)?.is_none() {
         return Ok(None);
     }
-    // Only evidence from before the barrier proves anything: later evidence may be of commands after it.
+    // Only evidence from before the barrier proves a rollback. Later evidence may refer to commands after the barrier.
     let before = scm.witnesses.0.lock().ahead.clone();
     scm.log.read_barrier().await?;
     let (store, term) = (scm.log.store(), scm.log.status().term);
@@ -192,7 +194,7 @@ pub(crate) async fn behind(scm: &Scm) -> Result<Option<String>> {
     review(scm).map(|_| None)
 }
 
-/// Refuses a change while the SCM is behind.
+/// Rejects a change while the SCM is behind.
 ///
 /// # Errors
 /// `SafeMode` with the cause and the next step. A retry is pointless until an admin acts.

@@ -21,24 +21,25 @@ use crate::tables::container::{self, ContainerState};
 use crate::tables::marks::{self, NodeMark};
 
 const INTERVAL: Duration = Duration::from_millis(200);
-/// Each new set of marks costs every datanode a synced write. After a quiet period the first few are sent at once, and
-/// under steady load one per `SEND_EVERY`.
+/// Number of sends allowed in a burst after a quiet period. Sends are rate-limited, because each new set of marks costs
+/// every datanode a synced write.
 const SEND_BURST: u32 = 8;
+/// Interval between two sends of marks under steady load.
 const SEND_EVERY: Duration = Duration::from_secs(2);
-/// LIMIT: affected containers that are named in a report.
+/// LIMIT: maximum number of affected containers that a report lists.
 const NAMED_MAX: usize = 100;
 
 /// Containers that cannot be read without datanodes that started on older files. They may have lost recent blocks and
-/// deletes, and no other replica can tell.
+/// deletes, and no other replica can confirm or rule that out.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(super) struct Affected {
-    /// The rolled-back datanodes for which this was computed, each with the last container that it can concern.
+    /// The rolled-back datanodes for which this was computed, each with the highest container id that it can affect.
     nodes: BTreeMap<DatanodeId, u64>,
     pub count: u64,
     pub some: Vec<ContainerId>,
 }
 
-/// Runs until shutdown.
+/// Runs the monitor until shutdown.
 pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
     let mut monitor =
         Monitor { scm, term: 0, sent: BTreeMap::new(), recorded: BTreeMap::new(), budget: Duration::ZERO };
@@ -102,7 +103,7 @@ impl Monitor {
         let (marks, mut is_any_sent) = (current_marks(&self.scm)?, false);
         for (node, stream) in self.scm.queues.nodes() {
             let state = self.scm.witnesses.0.lock();
-            // A datanode must keep the marks that a manager is not known to have reached.
+            // A datanode must keep its mark of the OM until the OM has verified it, so do not send a replacement.
             let marks = Marks { om: marks.om.filter(|_| !state.om_unverified.contains_key(&node)), ..marks };
             let is_due = state.ahead.is_empty()
                 && state.nodes.contains_key(&node)
@@ -128,7 +129,7 @@ impl Monitor {
             saves: marks.saves,
         };
         let mut changed: Vec<NodeProgress> = self.scm.witnesses.0.lock().nodes.iter().map(progress).collect();
-        // A follower may still remember a process that the previous leader has since seen replaced.
+        // As a follower, this member may have stored the progress of a process that has since been replaced.
         changed.retain(|progress| {
             self.recorded.get(&progress.node) != Some(progress) && self.scm.queues.stream(progress.node).is_some()
         });

@@ -1,4 +1,4 @@
-//! An SCM on older state, and datanodes on older files, over real connections.
+//! Tests of an SCM that starts on older state and of datanodes that start on older files, over real connections.
 
 use std::sync::Arc;
 
@@ -70,7 +70,7 @@ impl Fixture {
         let greeting = commands.message().await.unwrap().unwrap().command;
         assert!(matches!(greeting, Some(node_command::Command::Registered(_))), "{greeting:?}");
         let id = ozone_common::id::DatanodeId::from_bytes([number; 16]);
-        until("the report is taken in", || async {
+        until("the report is processed", || async {
             self.scm.seen.lock().nodes.get(id).is_some_and(|node| node.reported)
         })
         .await;
@@ -165,7 +165,7 @@ async fn an_accepted_rollback_reuses_no_id_and_blocks_no_delete() {
     assert!(allocated.ranges.iter().all(|range| range.container > unrecorded), "{allocated:?}");
     older.om.delete(1, recorded, 1000, 5).await.expect("the lost history may have issued these ids");
     older.om.delete(2, unrecorded, 1, 1).await.expect("a container without a record does not block the queue");
-    newer.allocate(allocated.marks).await.expect_err("the state that was given up is behind now");
+    newer.allocate(allocated.marks).await.expect_err("the SCM with the abandoned history is now behind");
 }
 
 #[tokio::test]
@@ -191,7 +191,8 @@ async fn the_mark_of_the_om_is_replaced_only_by_an_om_that_verified_it() {
         let Some(node_command::Command::Marks(sent)) = sent else { panic!("{sent:?}") };
         sent.om
     };
-    // This mark is of a history that the OM has overtaken, so only the OM can tell whether it contains it.
+    // This mark is from a history that the OM has overtaken, so only the OM can verify that its own history contains
+    // it.
     let other = Some(LogMark { term: 1, sequence: 7, ..Default::default() });
     let marks = wire::NodeMarks { marks: Some(wire::Marks { om: other, ..Default::default() }), ..Default::default() };
     let mut node = it.join(1, 1, NodeReport { marks: Some(marks), ..empty_report() }).await;
@@ -205,7 +206,7 @@ async fn the_mark_of_the_om_is_replaced_only_by_an_om_that_verified_it() {
         .await
         .unwrap();
     compare(Some(LogMark { recovery: 1, sequence: 99, ..Default::default() }), mark(12), None).await;
-    assert_eq!(Sequence::OmDelete.last(&*it.scm.log.store()).unwrap(), 0, "no queued delete is taken for a repeat");
+    assert_eq!(Sequence::OmDelete.last(&*it.scm.log.store()).unwrap(), 0, "new deletes are not mistaken for retries");
 }
 
 #[tokio::test]

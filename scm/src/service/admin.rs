@@ -1,4 +1,5 @@
-//! What is shown. Records are read linearizably; what was observed is as fresh as the last reports.
+//! Admin calls for containers, safe mode and status. Records are read linearizably, and observed state is as recent as
+//! the last datanode reports.
 
 use std::collections::BTreeMap;
 
@@ -21,9 +22,9 @@ use crate::tables::container::{self, Container, ContainerState, Phase};
 use crate::tables::node::{self, Node};
 use crate::tables::packing;
 
-/// LIMIT: containers in one answer.
+/// LIMIT: maximum number of containers in one response.
 pub(super) const CONTAINERS_MAX: usize = 1000;
-/// LIMIT: containers looked at for one answer.
+/// LIMIT: maximum number of containers scanned for one response.
 const LOOKED_AT_MAX: usize = 10_000;
 
 pub(super) fn nodes(scm: &Scm) -> Result<BTreeMap<DatanodeId, Node>> {
@@ -89,7 +90,10 @@ pub(super) fn get_replicas(scm: &Scm, request: &wire::GetReplicas) -> Result<wir
 
 fn check_count(containers: &[u64]) -> Result<()> {
     if containers.len() > CONTAINERS_MAX {
-        return Err(Error::invalid(format!("{} containers; at most {CONTAINERS_MAX} at once", containers.len())));
+        return Err(Error::invalid(format!(
+            "the request names {} containers, which exceeds the maximum of {CONTAINERS_MAX}",
+            containers.len()
+        )));
     }
     Ok(())
 }
@@ -109,14 +113,14 @@ fn replica_info(nodes: &BTreeMap<DatanodeId, Node>, node: DatanodeId, replica: &
 
 pub(super) async fn close_containers(scm: &Scm, request: &wire::CloseContainers) -> Result<wire::ContainerList> {
     let get = wire::GetContainers { containers: request.containers.clone() };
-    // All are there, or none is closed.
+    // Check that all containers exist before closing any of them.
     get_containers(scm, &get).await?;
     let containers = request.containers.iter().map(|id| container_id(*id)).collect::<Result<_>>()?;
     scm.log.propose(None, Command::CloseContainers { containers }).await?;
     get_containers(scm, &get).await
 }
 
-/// Declares the remaining blocks of containers complete.
+/// Accepts the loss of the containers' missing blocks, so that their remaining blocks count as complete.
 pub(super) async fn accept_container_loss(
     scm: &Scm,
     request: &wire::AcceptContainerLoss,
@@ -140,7 +144,7 @@ pub(super) async fn reconcile_containers(
     Ok(list)
 }
 
-/// The parts of the index that have all containers of a state; none where it has not.
+/// Returns the index phases that together contain all containers in `state`, or none if the state is not indexed.
 const fn phases(state: ContainerState) -> &'static [Phase] {
     match state {
         ContainerState::Open => &[Phase::Filling, Phase::Spent],
@@ -153,20 +157,24 @@ const fn phases(state: ContainerState) -> &'static [Phase] {
 pub(super) async fn list_containers(scm: &Scm, request: &wire::ListContainers) -> Result<wire::ContainerList> {
     let state = match &request.state[..] {
         "" => None,
-        // Ozone's, which no container has here.
+        // These states exist in Apache Ozone, but no container in O3 has them.
         name if ["QUASI_CLOSED", "RECOVERING"].iter().any(|absent| name.eq_ignore_ascii_case(absent)) => {
             return Ok(wire::ContainerList::default());
         }
         name => {
             let known = ContainerState::ALL.into_iter().find(|state| state.name().eq_ignore_ascii_case(name));
-            Some(known.ok_or_else(|| Error::invalid(format!("container state `{name}` is not known")))?)
+            Some(known.ok_or_else(|| {
+                Error::invalid(format!(
+                    "unknown container state `{name}`; expected OPEN, CLOSING, CLOSED, DELETING or DELETED"
+                ))
+            })?)
         }
     };
     let of_type = match &request.r#type.to_ascii_uppercase()[..] {
         "" => None,
         "RATIS" => Some(false),
         "EC" => Some(true),
-        other => return Err(Error::invalid(format!("replication type `{other}` is none of RATIS and EC"))),
+        other => return Err(Error::invalid(format!("unknown replication type `{other}`; expected RATIS or EC"))),
     };
     let scheme = match &request.replication[..] {
         "" => None,
@@ -232,7 +240,7 @@ pub(super) fn safe_mode(scm: &Scm) -> wire::SafeModeReply {
 
 pub(super) fn exit_safe_mode(scm: &Scm) -> wire::SafeModeReply {
     scm.seen.lock().safe_mode.exit();
-    tracing::warn!("an admin ended safe mode");
+    tracing::warn!("an admin forced the SCM out of safe mode");
     scm.review_safe_mode();
     safe_mode(scm)
 }

@@ -16,7 +16,7 @@ use crate::scm::{Scm, storage};
 use crate::tables::container::{self, Phase};
 use crate::tables::{node, operation};
 
-/// Containers that one allocation may open beyond the target, to replace those that it spends.
+/// Number of containers that one allocation may open beyond the target, to replace the containers that it fills.
 const SPARE_PLACEMENTS: usize = 2;
 /// Placement compares open replicas per disk, multiplied by this to stay an integer.
 const LOAD_SCALE: usize = 1 << 10;
@@ -115,8 +115,8 @@ fn placements(
 /// | Situation | Retry class | Delay hint | The writer |
 /// | --- | --- | --- | --- |
 /// | the SCM has just started and awaits datanodes | `Same` | set | waits until its deadline |
-/// | datanodes are excluded, or silent but connected | `Same` | none | probes them, and waits briefly |
-/// | datanodes are down, and the blocks are erasure-coded | `Same` | none | writes full copies |
+/// | datanodes are excluded, or STALE but connected | `Same` | none | probes them, and waits briefly |
+/// | datanodes are down, and the blocks are erasure-coded | `Same` | none | writes full replicas |
 /// | datanodes are down, or the cluster has too few | `Never` | none | fails at once |
 fn refusal(scm: &Scm, insufficient: Insufficient) -> Result<Error> {
     let mut error = Error::from(insufficient);

@@ -1,4 +1,6 @@
-//! The OM's calls: block ranges, failed replicas, deletes. Prepares commands: time, randomness and what was seen are settled here.
+//! The OM's calls: allocating block ranges, reporting failed replicas and queuing deletes.
+//!
+//! Everything that depends on time, randomness or observed state is resolved here, before the command reaches the core.
 
 use bytes::Bytes;
 use ozone_common::id::DatanodeId;
@@ -14,16 +16,19 @@ use crate::plan::placement::RETRY_AFTER_MS;
 use crate::scm::Scm;
 use crate::tables::deleted_block::Range;
 
-/// LIMIT: blocks in one allocation.
+/// LIMIT: maximum number of blocks in one allocation.
 const BLOCKS_MAX: u32 = 1 << 16;
-/// LIMIT: nodes named in one request.
+/// LIMIT: maximum number of datanodes in one request.
 const NODES_MAX: usize = 1024;
-/// LIMIT: containers and ranges in one delete request: more than a command of the OM can free.
+/// LIMIT: maximum number of containers and ranges in one delete request. It is more than one OM command can free.
 const DELETE_RANGES_MAX: usize = 1_000_000;
 
 fn datanode_ids(ids: &[Bytes]) -> Result<Vec<DatanodeId>> {
     if ids.len() > NODES_MAX {
-        return Err(Error::invalid(format!("{} datanodes are named; at most {NODES_MAX} are taken", ids.len())));
+        return Err(Error::invalid(format!(
+            "the request names {} datanodes, which exceeds the maximum of {NODES_MAX}",
+            ids.len()
+        )));
     }
     ids.iter().map(|id| datanode_id(id)).collect()
 }
@@ -43,13 +48,19 @@ pub(super) async fn allocate(scm: &Scm, call: Call, request: &wire::AllocateBloc
 fn prepare_allocate(scm: &Scm, request: &wire::AllocateBlocks) -> Result<Command> {
     let replication: Replication = request.replication.parse()?;
     if matches!(replication.redundancy, Redundancy::EcPacked(_)) {
-        return Err(Error::invalid(format!("replication `{replication}`: nobody writes new blocks so")));
+        return Err(Error::invalid(format!(
+            "cannot allocate blocks with replication `{replication}`, which is only used for packing"
+        )));
     }
     if !(1..=BLOCKS_MAX).contains(&request.count) {
-        return Err(Error::invalid(format!("{} blocks were asked for; 1 to {BLOCKS_MAX} are given", request.count)));
+        return Err(Error::invalid(format!(
+            "cannot allocate {} blocks; the count must be between 1 and {BLOCKS_MAX}",
+            request.count
+        )));
     }
     if !(1..=BLOCK_LENGTH_MAX).contains(&request.max_block_length) {
-        let text = format!("max_block_length {}; 1 to {BLOCK_LENGTH_MAX} are possible", request.max_block_length);
+        let text =
+            format!("max_block_length must be between 1 and {BLOCK_LENGTH_MAX}, but is {}", request.max_block_length);
         return Err(Error::invalid(text));
     }
     let exclude = datanode_ids(&request.exclude)?;
@@ -67,8 +78,10 @@ fn check_safe_mode(scm: &Scm) -> Result<()> {
     };
     let waiting: Vec<String> =
         rules.into_iter().filter(|r| !r.satisfied).map(|r| format!("{}: {}", r.name, r.status)).collect();
-    let mut error =
-        Error::new(ErrorCode::SafeMode, format!("no blocks are handed out in safe mode; {}", waiting.join("; ")));
+    let mut error = Error::new(
+        ErrorCode::SafeMode,
+        format!("cannot allocate blocks while the SCM is in safe mode; {}", waiting.join("; ")),
+    );
     error.retry_after_ms = Some(RETRY_AFTER_MS);
     Err(error)
 }
@@ -81,16 +94,16 @@ pub(super) async fn report_failed_replicas(
     let container = container_id(request.container)?;
     let failed = datanode_ids(&request.failed)?;
     if failed.is_empty() {
-        return Err(Error::invalid(format!("no failed datanode of container {container} is named")));
+        return Err(Error::invalid(format!("the failure report for container {container} names no datanode")));
     }
     scm.metrics.replicas_failed.increment(failed.len() as u64);
-    tracing::warn!(container_id = %container, ?failed, reason = ?request.reason, "a writer lost replicas");
+    tracing::warn!(%container, ?failed, reason = ?request.reason, "a writer reported failed replicas");
     let until = scm.env.clock.boot() + scm.config.suspect_for.duration();
     scm.seen.lock().nodes.suspect(&failed, until);
     let command = Command::ReportFailedReplicas { container, epoch: request.epoch, failed };
     let done = scm.log.propose(Some(call), command).await;
     if done.as_ref().is_err_and(|error| error.code == ErrorCode::InsufficientDatanodes) {
-        // Too few survivors to go on with: at least nobody else should be sent there.
+        // Too few members remain to continue the write. Close the container, so that no other writer is sent to it.
         scm.log.propose(None, Command::CloseContainers { containers: vec![container] }).await?;
     }
     done
@@ -100,7 +113,7 @@ pub(super) async fn queue_deletes(scm: &Scm, call: Call, request: &wire::QueueDe
     let ranges: usize = request.containers.iter().map(|container| container.ranges.len().max(1)).sum();
     if ranges > DELETE_RANGES_MAX {
         return Err(Error::invalid(format!(
-            "{ranges} ranges to delete; at most {DELETE_RANGES_MAX} are taken at once"
+            "the delete request has {ranges} ranges, which exceeds the maximum of {DELETE_RANGES_MAX}"
         )));
     }
     let mut containers = Vec::with_capacity(request.containers.len());

@@ -1,7 +1,8 @@
-//! Calls over sessions: who may ask what, and where it goes.
+//! Authorizes, audits and dispatches the calls that arrive over RPC sessions.
 //!
-//! The leader answers, also what only shows state: which datanodes count and whether blocks are handed out is what *it* has seen. A follower names the leader.
-//! Each member answers for itself how it stands (`Status`).
+//! The leader serves read-only calls too, because its view of the datanodes determines whether and where blocks are
+//! allocated. A follower responds with the leader's address. Any member serves `Status`, `Group` and
+//! `LocateContainers`.
 
 use std::sync::Arc;
 
@@ -29,18 +30,18 @@ impl CallHandler for Calls {
     }
 }
 
-/// Who may ask.
+/// The caller that an operation requires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Needs {
-    /// Changes names or data: the OM alone.
+    /// Only the OM, for operations that allocate or delete blocks or report on writes.
     Om,
-    /// Changes the group: admins.
+    /// Only admins, for operations that change the cluster or the group.
     Admin,
-    /// Shows state: any role of the cluster, and in insecure mode any user (sessions let in no others).
+    /// Any authenticated role, for read-only operations. Without security, the session layer also admits any user.
     Anyone,
 }
 
-/// Name for the audit trail, and who may.
+/// Returns an operation's name in the audit log, and the caller that it requires.
 fn describe(op: &Op) -> (&'static str, Needs) {
     match op {
         Op::AllocateBlocks(_) => ("ALLOCATE_BLOCK", Needs::Om),
@@ -66,7 +67,7 @@ fn describe(op: &Op) -> (&'static str, Needs) {
         Op::SetReplicationManager(_) => ("STOP_REPLICATION_MANAGER", Needs::Admin),
         Op::SetContainerBalancer(request) if request.running => ("START_CONTAINER_BALANCER", Needs::Admin),
         Op::SetContainerBalancer(_) => ("STOP_CONTAINER_BALANCER", Needs::Admin),
-        // It costs a look at all containers.
+        // A dry run scans all containers, so only admins may request it.
         Op::ContainerBalancerStatus(request) if request.plan => ("PLAN_CONTAINER_BALANCER", Needs::Admin),
         Op::ContainerBalancerStatus(_) => ("GET_CONTAINER_BALANCER_STATUS", Needs::Anyone),
         Op::Group(command) => match command.command {
@@ -76,28 +77,32 @@ fn describe(op: &Op) -> (&'static str, Needs) {
     }
 }
 
-/// `user` is the call's user: the session layer lets only a peer that proved the cluster's secret name another user
-/// than its session's.
+/// Checks that the caller may run an operation. `user` is the call's user. The session layer lets a call name a user
+/// other than the session's only if the peer authenticated with the cluster secret.
 fn authorise(needs: Needs, peer: &Peer, user: &str, admins: &[String]) -> Result<()> {
     let denied = |text: String| Err(Error::new(ErrorCode::PermissionDenied, text));
     match needs {
         Needs::Anyone => Ok(()),
         Needs::Admin if !user.is_empty() && admins.iter().any(|admin| admin == user) => Ok(()),
-        Needs::Admin => denied(format!("user `{user}` is no admin of the SCM; admins are listed in `scm.admins`")),
+        Needs::Admin => denied(format!("user `{user}` is not an admin of the SCM; admins are listed in `scm.admins`")),
         Needs::Om if peer.proven && peer.role == PeerRole::Om => Ok(()),
-        Needs::Om => denied(format!("only the OM may ask this, not {:?}", peer.role)),
+        Needs::Om => {
+            denied(format!("only an authenticated OM may call this operation; the caller's role is {:?}", peer.role))
+        }
     }
 }
 
 impl Calls {
     pub(super) async fn serve(&self, call: IncomingCall) -> Result<Bytes> {
-        let request =
-            ScmRequest::decode(call.request.clone()).map_err(|e| Error::invalid(format!("SCM request: {e}")))?;
-        let op =
-            request.op.ok_or_else(|| Error::new(ErrorCode::NotSupported, "this SCM does not know the operation"))?;
+        let request = ScmRequest::decode(call.request.clone())
+            .map_err(|e| Error::invalid(format!("failed to decode the SCM request: {e}")))?;
+        let op = request
+            .op
+            .ok_or_else(|| Error::new(ErrorCode::NotSupported, "this SCM does not support the requested operation"))?;
         let (name, needs) = describe(&op);
         if !matches!(op, Op::Status(_) | Op::Group(_) | Op::LocateContainers(_)) {
-            // Before anything is judged by what was seen here. Nothing is audited: the leader will.
+            // Redirect before any decision is based on this member's observed state. The leader will audit the retried
+            // call.
             self.require_leader().await?;
         }
         // The OM compares marks several times a second, which would fill the audit log.
@@ -195,8 +200,8 @@ impl Calls {
     }
 }
 
-/// Refuses the operations that an SCM on older state must not carry out. A health report is among them, because it would
-/// leave out the containers that the SCM has lost.
+/// Rejects the operations that an SCM on older state must not execute. These include the health report, because it
+/// would omit the containers that the SCM has lost.
 async fn require_current_state(scm: &Scm, op: &Op) -> Result<()> {
     match op {
         Op::AllocateBlocks(request) => marks::admit_om(scm, request.marks).await,
@@ -259,7 +264,7 @@ mod tests {
 
     #[test]
     fn the_user_of_the_call_decides_on_admin_operations() {
-        // The session of a peer that proved the secret has no user.
+        // The session of a peer that authenticated with the cluster secret has no user.
         let client = ClientId::from_bytes([1; 16]);
         let peer = Peer { role: PeerRole::Gateway, client, proven: true, user: String::new(), address: None };
         let admins = ["root".to_owned(), String::new()];

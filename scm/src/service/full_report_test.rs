@@ -1,4 +1,4 @@
-//! Full reports that come in parts: what is known of a datanode after each message.
+//! Tests of full reports that arrive in parts. They check the SCM's view of the datanode after each message.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::test_support::{config, empty_report, secret};
 
 const NODE: DatanodeId = DatanodeId::from_bytes([1; 16]);
 
-/// An SCM, and the stream of a datanode.
+/// An SCM with the heartbeat stream of one datanode.
 struct World {
     scm: Arc<Scm>,
     stream: u64,
@@ -33,12 +33,13 @@ impl World {
         world
     }
 
-    /// The datanode opens a stream; one that was open is gone.
+    /// Opens a new stream for the datanode, which replaces any previous one.
     fn join(&mut self) {
         self.stream = self.scm.seen.lock().nodes.register(NODE, [1; 16], self.scm.env.clock.boot());
     }
 
-    /// Takes in a message of these replicas, CLOSED, or DELETED where the number is negative; gives what the datanode has by then, and whether that is known to be all.
+    /// Processes a report of the given replicas, which are CLOSED, or DELETED if the id is negative. Returns the
+    /// datanode's containers afterwards, and whether the datanode has completed a full report.
     fn tell(&self, part: Option<(u64, u64)>, replicas: &[i64]) -> (Vec<u64>, bool) {
         let replica = |id: &i64| {
             let state = if *id < 0 { ReplicaState::Deleted } else { ReplicaState::Closed };
@@ -62,11 +63,19 @@ fn a_report_that_breaks_off_is_not_taken_for_all_there_is() {
     assert_eq!(world.tell(Some((0, 3)), &[1, 3]), (vec![1, 3], false));
     assert_eq!(world.tell(Some((3, 6)), &[4]), (vec![1, 3, 4], false));
     world.join();
-    assert_eq!(world.tell(Some((6, 0)), &[7]), (vec![1, 3, 4, 7], false), "the rest of another stream's");
+    assert_eq!(
+        world.tell(Some((6, 0)), &[7]),
+        (vec![1, 3, 4, 7], false),
+        "this part belongs to the previous stream's report"
+    );
     assert_eq!(world.tell(Some((0, 3)), &[3]), (vec![3, 4, 7], false));
     assert_eq!(world.tell(Some((3, 0)), &[4, 9]), (vec![3, 4, 9], true));
     world.join();
-    assert_eq!(world.tell(Some((0, 3)), &[2]), (vec![2, 4, 9], true), "known before, and brought up to date");
+    assert_eq!(
+        world.tell(Some((0, 3)), &[2]),
+        (vec![2, 4, 9], true),
+        "the earlier full report still counts, and this part updates it"
+    );
 }
 
 #[test]
@@ -74,7 +83,7 @@ fn a_second_report_begins_while_one_is_under_way() {
     let world = World::new();
     world.tell(Some((0, 6)), &[1, 3, 6]);
     assert_eq!(world.tell(Some((0, 2)), &[1]), (vec![1, 3, 6], false));
-    assert_eq!(world.tell(Some((6, 0)), &[8]), (vec![1, 3, 6, 8], false), "the first is none any more");
+    assert_eq!(world.tell(Some((6, 0)), &[8]), (vec![1, 3, 6, 8], false), "the first report can no longer complete");
     world.tell(Some((0, 2)), &[1]);
     assert_eq!(world.tell(Some((2, 0)), &[6]), (vec![1, 6], true));
 }
@@ -85,7 +94,7 @@ fn replicas_come_and_go_between_the_parts() {
     world.tell(Some((0, 5)), &[1, 5]);
     assert_eq!(world.tell(None, &[-1, 2, 7]), (vec![2, 5, 7], false));
     assert_eq!(world.tell(None, &[-7]), (vec![2, 5], false));
-    // Changes come with parts as well.
+    // A part can also carry changes outside its range.
     assert_eq!(world.tell(Some((5, 0)), &[8, -2, 3]), (vec![3, 5, 8], true));
 }
 
@@ -105,10 +114,10 @@ fn who_was_given_up_in_the_middle_has_to_tell_all_again() {
         let command = commands.try_recv().ok().and_then(|command| command.unwrap().command);
         matches!(command, Some(node_command::Command::FullReport(_)))
     };
-    assert_eq!(world.tell(Some((5, 0)), &[8]), (vec![8], false), "the first part is forgotten");
+    assert_eq!(world.tell(Some((5, 0)), &[8]), (vec![8], false), "the first part was discarded");
     assert!(is_asked());
     assert_eq!(world.tell(Some((0, 5)), &[1]), (vec![1, 8], false));
-    assert!(!is_asked(), "it is at it");
+    assert!(!is_asked(), "a full report is already in progress");
     assert_eq!(world.tell(Some((5, 0)), &[8]), (vec![1, 8], true));
     world.tell(None, &[]);
     assert!(!is_asked());

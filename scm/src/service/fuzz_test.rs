@@ -1,4 +1,5 @@
-//! Arbitrary bytes as calls and as datanodes' reports: all are answered or passed over, and the tables stay whole.
+//! Fuzz tests that send arbitrary bytes as calls and as datanode reports. The SCM must respond to or ignore every
+//! input, and its tables must stay consistent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +33,7 @@ fn volume(capacity: u64) -> wire::DiskVolumeReport {
     wire::DiskVolumeReport { volume: vec![1; 16].into(), capacity, available: capacity, ..Default::default() }
 }
 
-/// An SCM with three registered datanodes, their streams, and an open container.
+/// Returns an SCM with three registered datanodes and an open container, and the datanodes' stream numbers.
 async fn scm() -> (Arc<Scm>, Vec<(DatanodeId, u64)>) {
     let wakeups = Arc::new(Wakeups::default());
     let log = Arc::new(LocalLog::new(wakeups.clone()));
@@ -60,7 +61,7 @@ async fn scm() -> (Arc<Scm>, Vec<(DatanodeId, u64)>) {
     (scm, streams)
 }
 
-/// One of each operation.
+/// Returns one sample of each operation.
 fn samples() -> Vec<Op> {
     let deletes = wire::ContainerBlocks { container: 1, ranges: vec![wire::LocalRange { first: 0, count: 2 }] };
     vec![
@@ -109,7 +110,7 @@ fn encode(op: Op) -> Vec<u8> {
     ScmRequest { op: Some(op) }.encode_to_vec()
 }
 
-/// A full and an incremental report.
+/// Returns a full report and an incremental report.
 fn reports() -> Vec<NodeReport> {
     let replica = |container, state| wire::ContainerReplicaReport {
         container,
@@ -157,7 +158,8 @@ fn reports() -> Vec<NodeReport> {
     ]
 }
 
-/// Which operation answered how.
+/// Sends `bytes` as a call. Returns the decoded operation and a summary of the result, which the fuzzer uses to
+/// distinguish outcomes.
 async fn call(scm: &Arc<Scm>, bytes: &[u8]) -> (Option<std::mem::Discriminant<Op>>, u64) {
     let op = ScmRequest::decode(bytes).ok().and_then(|request| request.op);
     let peer = Peer {
@@ -178,7 +180,7 @@ async fn call(scm: &Arc<Scm>, bytes: &[u8]) -> (Option<std::mem::Discriminant<Op
         request: Bytes::copy_from_slice(bytes),
     };
     let answered = match Calls(scm.clone()).serve(call).await {
-        Ok(reply) => ScmResponse::decode(reply).expect("an answer decodes").encoded_len() as u64 & 0xf,
+        Ok(reply) => ScmResponse::decode(reply).expect("the response is a valid message").encoded_len() as u64 & 0xf,
         Err(error) => 1 << 32 | error.code as u64,
     };
     (op.as_ref().map(std::mem::discriminant), answered)
@@ -209,12 +211,12 @@ fn whatever_a_datanode_reports_is_taken_or_passed_over() {
         let shape =
             (report.full, report.containers.len().min(4), report.corrupt.len().min(4), report.volumes.len().min(4));
         for (node, stream) in &streams {
-            assert!(scm.take_report(*node, *stream, report.clone()), "its stream is open");
+            assert!(scm.take_report(*node, *stream, report.clone()), "the datanode's stream is open");
         }
         let known = scm.seen.lock().replicas.get(ContainerId::new(1)?).count();
         Some((shape, known))
     });
-    // What was reported is shown, whatever it was.
+    // All calls must still work on the state that the arbitrary reports produced.
     runtime.block_on(async {
         for op in samples() {
             call(&scm, &encode(op)).await;

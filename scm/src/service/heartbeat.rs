@@ -1,10 +1,12 @@
-//! One stream per datanode: reports up, commands down.
+//! The heartbeat service. Each datanode has one stream, on which it sends reports and receives commands.
 //!
-//! The first report registers: it proves that the node holds the cluster's secret, and says which run of the process it is. The record is logged
-//! before the node counts, so that whatever is placed on it has an address after every restart.
+//! The first report registers the datanode. It proves that the datanode has the cluster secret, and identifies the
+//! incarnation of its process. The datanode's record is logged before the datanode is used, so that the SCM has an
+//! address for every container member after a restart.
 //!
-//! Datanodes keep a stream to every member of the group. The leader logs records; a follower takes a datanode in once its own rows show this run of the
-//! process, and asks it to come again where that takes long. So all members agree on who a datanode is, and each knows its health, space and replicas.
+//! A datanode keeps a stream to every member of the group. The leader logs the record. A follower accepts the datanode
+//! once its own tables contain this incarnation, and asks the datanode to retry if that takes too long. All members
+//! therefore agree on each datanode's identity, and each tracks its health, free space and replicas.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -38,20 +40,21 @@ use crate::scm::{Scm, storage};
 use crate::tables::node::{self, Node};
 use crate::tables::sequence::Sequence;
 
-/// What proofs are bound to.
+/// The service name that the MAC of a registration is bound to.
 pub const SERVICE: &str = "scm.Heartbeats";
-/// How long a stream may take to register.
+/// Maximum time between the opening of a stream and its first report.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Missed heartbeats after which another process may take the id of one whose stream never closed.
+/// Number of missed heartbeats after which a new process may take over the id of a process whose stream is still open.
 const DUPLICATE_HEARTBEATS: u32 = 3;
-/// How long a datanode waits for its record to be logged before it is asked to come again; less than it waits itself.
+/// Maximum time that a registration waits for its record to be logged before the datanode is asked to retry. It is
+/// shorter than the datanode's own timeout.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
-/// Between two looks at the rows: from the first to the second, doubling.
+/// Initial and maximum delay between two checks for the record. The delay doubles after each check.
 const LOOK_AGAIN_AFTER: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(100)];
-/// LIMIT: length of a host name and a version.
+/// LIMIT: maximum length in bytes of a datanode's host name and of its version.
 const TEXT_MAX: usize = 253;
 
-/// The gRPC service.
+/// The gRPC service for heartbeat streams.
 pub(crate) struct HeartbeatService {
     pub scm: Arc<Scm>,
     pub door: Arc<Doorkeeper>,
@@ -81,13 +84,13 @@ async fn serve(scm: &Scm, door: &Doorkeeper, reports: &mut Streaming<NodeReport>
     let first = match tokio::time::timeout(REGISTER_TIMEOUT, reports.message()).await {
         Ok(Ok(Some(report))) => report,
         Ok(Ok(None)) | Err(_) => return,
-        Ok(Err(status)) => return tracing::debug!(%status, "heartbeat stream broke before it registered"),
+        Ok(Err(status)) => return tracing::debug!(%status, "heartbeat stream failed before the datanode registered"),
     };
     let (node, stream) = match register(scm, door, &first).await {
         Ok(registered) => registered,
         Err(error) if error.code == ErrorCode::Unavailable => {
-            tracing::debug!(%error, "a datanode is to come again");
-            // The node is gone where this fails.
+            tracing::debug!(%error, "cannot register the datanode yet; asking it to retry");
+            // The send fails only if the datanode has disconnected.
             let _ = queue.send(Err(to_status(error))).await;
             return;
         }
@@ -98,12 +101,12 @@ async fn serve(scm: &Scm, door: &Doorkeeper, reports: &mut Streaming<NodeReport>
         cluster: Bytes::copy_from_slice(scm.cluster.as_bytes()),
         heartbeat_ms: u32::try_from(scm.config.heartbeat.as_millis()).unwrap_or(u32::MAX),
     };
-    // ORDER: the greeting is in the queue before anything else can be.
+    // ORDER: queue `Registered` before any other command can be queued.
     send(&queue, scm, node_command::Command::Registered(greeting)).await;
     if !first.full {
         send(&queue, scm, node_command::Command::FullReport(SendFullReport {})).await;
     }
-    // ORDER: before the queue opens, so that an SCM that is behind sends this datanode no command.
+    // ORDER: do this before the queue opens, so that an SCM that is behind sends this datanode no command.
     rollback::observe_report(scm, node, &first);
     scm.queues.open(node, stream, queue);
     scm.wakeups.deletes_changed.notify_one();
@@ -112,32 +115,36 @@ async fn serve(scm: &Scm, door: &Doorkeeper, reports: &mut Streaming<NodeReport>
         report = match reports.message().await {
             Ok(Some(report)) => report,
             Ok(None) => return,
-            Err(status) => return tracing::debug!(datanode = %node, %status, "heartbeat stream broke"),
+            Err(status) => return tracing::debug!(datanode = %node, %status, "heartbeat stream failed"),
         };
     }
 }
 
-/// Takes a report in; false where the stream was replaced by another of the node. After a start all datanodes tell all that they have: one after another, so that calls are answered meanwhile.
+/// Processes a report. Returns false if a newer stream of the datanode has replaced this one.
+///
+/// After the SCM starts, all datanodes send full reports at once. Their parts are processed one at a time, so that the
+/// SCM keeps serving calls.
 async fn take_in_turn(scm: &Scm, node: DatanodeId, stream: u64, report: NodeReport) -> bool {
     if !report.full {
         return scm.take_report(node, stream, report);
     }
     let mut turn = pin!(scm.full_reports.acquire());
     let _turn = loop {
-        // Who waits for its turn is not silent, however many are before it.
+        // Record heartbeats while the report waits, so that a long queue does not make the datanode STALE.
         if scm.seen.lock().nodes.beat(node, stream, scm.env.clock.boot()).is_none() {
             return false;
         }
         if let Ok(turn) = tokio::time::timeout(scm.config.heartbeat.duration(), &mut turn).await {
-            break turn.expect("nobody closes this semaphore");
+            break turn.expect("the semaphore is never closed");
         }
     };
     scm.take_report(node, stream, report)
 }
 
-/// For what destroys nothing, so that its term does not matter.
+/// Sends a command with this member's current term. Use it only for commands that destroy no data, because the term
+/// does not fence them.
 async fn send(queue: &mpsc::Sender<Outgoing>, scm: &Scm, command: node_command::Command) {
-    // A closed queue means that the stream ended, which the reading side finds out.
+    // A closed queue means that the stream has ended, which the receive loop detects.
     let _ = queue.send(Ok(NodeCommand { term: scm.log.status().term, command: Some(command) })).await;
 }
 
@@ -145,7 +152,7 @@ async fn refuse(queue: &mpsc::Sender<Outgoing>, first: &NodeReport, error: Error
     let register = first.register.as_ref();
     let address = register.and_then(|r| r.address.as_ref()).map(|a| format!("{}:{}", a.host, a.data_port));
     let address = address.unwrap_or_default();
-    tracing::warn!(?address, %error, "datanode refused");
+    tracing::warn!(?address, %error, "rejected a datanode's registration");
     audit(&Record {
         role: "scm",
         who: "datanode",
@@ -156,15 +163,17 @@ async fn refuse(queue: &mpsc::Sender<Outgoing>, first: &NodeReport, error: Error
     });
     let refused = Refused { reason: error.to_string() };
     let command = NodeCommand { term: 0, command: Some(node_command::Command::Refused(refused)) };
-    // The node is gone where these fail, which is what a refusal wants.
+    // These sends fail only if the datanode has already disconnected, which is the goal of the rejection.
     let _ = queue.send(Ok(command)).await;
     let _ = queue.send(Err(to_status(error))).await;
 }
 
-/// Checks who it is and sees to it that its record is logged. Gives its id and its stream's number.
+/// Authenticates a datanode and waits until its record is logged. Returns the datanode's id and the stream's number.
 async fn register(scm: &Scm, door: &Doorkeeper, first: &NodeReport) -> Result<(DatanodeId, u64)> {
-    let register =
-        first.register.as_ref().ok_or_else(|| Error::invalid("a heartbeat stream begins with a registration"))?;
+    let register = first
+        .register
+        .as_ref()
+        .ok_or_else(|| Error::invalid("the first report of a heartbeat stream must contain a registration"))?;
     let node = parse(scm, door, register)?;
     until_recorded(scm, &node).await?;
     let stream = {
@@ -179,10 +188,12 @@ async fn register(scm: &Scm, door: &Doorkeeper, first: &NodeReport) -> Result<(D
     Ok((node.id, stream))
 }
 
-/// Returns once the applied rows show this very record. The leader logs it; whoever leads by then, since that may change meanwhile.
+/// Waits until the applied tables contain exactly this record. If this member is the leader or becomes the leader while
+/// waiting, it logs the record itself.
 ///
 /// # Errors
-/// `InvalidArgument`: another live process has this id. `Unavailable`: it takes long; to be tried again.
+/// - `InvalidArgument` if another live process has this id.
+/// - `Unavailable` after [`RECORD_TIMEOUT`]. The datanode should retry.
 async fn until_recorded(scm: &Scm, node: &Node) -> Result<()> {
     let deadline = Instant::now() + RECORD_TIMEOUT;
     let [mut pause, pause_max] = LOOK_AGAIN_AFTER;
@@ -194,7 +205,7 @@ async fn until_recorded(scm: &Scm, node: &Node) -> Result<()> {
         let mut why = Error::new(ErrorCode::Unavailable, "the SCM's leader has not registered this datanode yet");
         if scm.log.status().leader {
             match log_record(scm, node).await {
-                // Leadership was lost; who has it now logs the record.
+                // This member lost its leadership, so the new leader will log the record.
                 Err(error) if matches!(error.code, ErrorCode::NotLeader | ErrorCode::Unavailable) => {
                     why = Error::new(ErrorCode::Unavailable, error.message);
                 }
@@ -227,7 +238,8 @@ async fn log_record(scm: &Scm, node: &Node) -> Result<()> {
 
 fn parse(scm: &Scm, door: &Doorkeeper, register: &Register) -> Result<Node> {
     let address = required(register.address.as_ref(), "register.address")?;
-    // A fresh node adopts our cluster; its proof is then about that one, which it must hold the secret of.
+    // A new datanode has no cluster id yet and adopts this SCM's. Its MAC must still be made with this cluster's
+    // secret.
     let cluster = match register.cluster.is_empty() {
         true => Bytes::copy_from_slice(scm.cluster.as_bytes()),
         false => register.cluster.clone(),
@@ -243,10 +255,14 @@ fn parse(scm: &Scm, door: &Doorkeeper, register: &Register) -> Result<Node> {
         version: register.version.clone(),
     };
     door.check(&hello, false, scm.env.clock.now_ms())?;
-    let port =
-        |port: u32, name: &str| u16::try_from(port).map_err(|_| Error::invalid(format!("{name} {port} is not a port")));
+    let port = |port: u32, name: &str| {
+        u16::try_from(port)
+            .map_err(|_| Error::invalid(format!("invalid registration: {name} {port} is not a valid port")))
+    };
     if address.host.is_empty() || address.host.len() > TEXT_MAX || register.version.len() > TEXT_MAX {
-        return Err(Error::invalid("a registration's host is empty, or it or the version is too long"));
+        return Err(Error::invalid(format!(
+            "invalid registration: the host is empty, or the host or version exceeds the maximum of {TEXT_MAX} bytes"
+        )));
     }
     Ok(Node {
         id: datanode_id(&address.datanode)?,
@@ -255,13 +271,13 @@ fn parse(scm: &Scm, door: &Doorkeeper, register: &Register) -> Result<Node> {
         http_port: port(register.http_port, "http_port")?,
         incarnation: register.incarnation[..]
             .try_into()
-            .map_err(|_| Error::invalid("incarnation is not of 16 bytes"))?,
+            .map_err(|_| Error::invalid("invalid registration: the incarnation must be 16 bytes"))?,
         version: register.version.clone(),
         registered_ms: 0,
     })
 }
 
-/// Says that the stream ended, however its task ends.
+/// A guard that records the end of a stream, however its task exits.
 struct OpenStream<'a> {
     scm: &'a Scm,
     node: DatanodeId,
@@ -272,22 +288,23 @@ impl Drop for OpenStream<'_> {
     fn drop(&mut self) {
         self.scm.queues.close(self.node, self.stream);
         if self.scm.seen.lock().nodes.stream_ended(self.node, self.stream) {
-            tracing::warn!(datanode = %self.node, "heartbeat stream ended; nothing new is placed there until it returns");
+            tracing::warn!(datanode = %self.node, "heartbeat stream ended; placement avoids the datanode until it reconnects");
         }
     }
 }
 
 impl Scm {
-    /// Takes a report in; false where the stream was replaced by another of the node.
+    /// Applies a datanode's report to the observed state. Returns false if a newer stream of the datanode has replaced
+    /// this one.
     pub(crate) fn take_report(&self, node: DatanodeId, stream: u64, report: NodeReport) -> bool {
         let now = self.env.clock.boot();
-        // ORDER: first, so that an SCM that is behind never acts on the report.
+        // ORDER: do this first, so that an SCM that is behind never acts on the report.
         rollback::observe_report(self, node, &report);
         let replicas = parse_replicas(node, &report.containers);
         let part = Part::of(&report);
         let last_container = part.map(|_| Sequence::Container.last(&*self.log.store()));
         let last_container = last_container.transpose().unwrap_or_else(|error| {
-            tracing::warn!(%error, "the last container's id could not be read");
+            tracing::warn!(%error, "failed to read the container sequence");
             Some(0)
         });
         {
@@ -296,7 +313,9 @@ impl Scm {
             found.volumes = report.volumes;
             found.copying = report.copying.iter().filter_map(|id| ContainerId::new(*id)).collect();
             found.packed = report.packed.iter().filter_map(|id| ContainerId::new(*id)).collect();
-            // After a start these come by the million, and all containers are looked at anyway. Only some cannot wait: those that take writes, and those without a record.
+            // After startup, millions of replicas are reported, and the replication manager checks all containers
+            // anyway. During a datanode's first full report, queue only the urgent containers: writable ones, and ones
+            // without a record.
             let last_known = last_container.filter(|_| !found.reported);
             if part.is_some_and(|part| found.telling.take(part)) {
                 (found.reported, found.speaks, found.forgotten) = (true, true, false);
@@ -309,7 +328,7 @@ impl Scm {
                 let Some(block) = BlockId::new(corrupt.block) else { continue };
                 if found.note_corrupt(block) {
                     self.metrics.corrupt_blocks.increment(1);
-                    tracing::error!(datanode = %node, %block, what = ?corrupt.what, "corrupt block reported");
+                    tracing::error!(datanode = %node, %block, error = ?corrupt.what, "datanode reported a corrupt block");
                 }
             }
             let mut changed = seen.replicas.report(node, part, &replicas);
@@ -342,7 +361,7 @@ fn parse_replicas(node: DatanodeId, reports: &[ContainerReplicaReport]) -> Vec<(
         match ContainerId::new(report.container) {
             Some(id) => replicas.push((id, report)),
             None => {
-                tracing::warn!(datanode = %node, container = report.container, "report of an impossible container id")
+                tracing::warn!(datanode = %node, container = report.container, "ignoring a reported replica with an invalid container id")
             }
         }
     }

@@ -11,7 +11,7 @@ use super::admin::{CONTAINERS_MAX, info, nodes};
 use crate::scm::{Scm, storage};
 use crate::tables::container;
 
-/// Describes the requested containers, leaving out those that this member does not know.
+/// Describes the requested containers, and omits containers of which this member has no record.
 pub(super) fn locate(scm: &Scm, request: &wire::GetContainers) -> Result<wire::ContainerList> {
     let count = request.containers.len();
     if count > CONTAINERS_MAX {

@@ -1,4 +1,4 @@
-//! The doors: datanodes' heartbeats, and calls of the OM and of admins. Decode, authorise, answer.
+//! The SCM's RPC services: datanode heartbeats, and calls from the OM and admins. They decode, authorize and respond.
 
 pub mod admin;
 mod allocate;

@@ -1,4 +1,4 @@
-//! Datanodes as admins see them, and what these want of them.
+//! Admin calls that list datanodes and change their operational state (in service, decommissioning or maintenance).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub(super) async fn list(scm: &Arc<Scm>, request: &wire::ListNodes) -> Result<wi
         let left = report.needed.get(&node.id).map(|needed| (needed.containers, needed.bytes)).unwrap_or_default();
         let at_first = report.at_first.get(&node.id).copied().unwrap_or_default();
         let found = seen.nodes.get(node.id);
-        // One that did not come back since our start has been silent at least that long.
+        // If a datanode has not connected since this process started, its last heartbeat is at least that old.
         let silence = now.saturating_sub(found.map_or(scm.started, |found| found.last_beat));
         let health = match found {
             Some(_) => health(silence, &intervals),
@@ -78,7 +78,7 @@ fn describe(waits: Waits, nodes: &BTreeMap<DatanodeId, Node>) -> Vec<wire::Wait>
     waits.into_iter().map(one).collect()
 }
 
-/// Takes nodes out of service, or back.
+/// Starts decommissioning or maintenance of datanodes, or returns them to service.
 pub(super) async fn set_operation(scm: &Scm, request: &wire::SetNodeOperation) -> Result<()> {
     let to = match &request.operation[..] {
         "IN_SERVICE" => Operation::InService,
@@ -86,7 +86,7 @@ pub(super) async fn set_operation(scm: &Scm, request: &wire::SetNodeOperation) -
         "ENTERING_MAINTENANCE" => Operation::EnteringMaintenance(request.until_ms),
         other => {
             return Err(Error::invalid(format!(
-                "operation `{other}`: IN_SERVICE, DECOMMISSIONING and ENTERING_MAINTENANCE are possible"
+                "unknown operation `{other}`; expected IN_SERVICE, DECOMMISSIONING or ENTERING_MAINTENANCE"
             )));
         }
     };
@@ -96,11 +96,12 @@ pub(super) async fn set_operation(scm: &Scm, request: &wire::SetNodeOperation) -
     for id in &request.nodes {
         let id = datanode_id(id)?;
         if node::get(&*store, id).map_err(storage)?.is_none() {
-            return Err(Error::invalid(format!("datanode {id} never registered")));
+            return Err(Error::invalid(format!("datanode {id} not found: it has never registered")));
         }
         let from = operation::get(&*store, id).map_err(storage)?;
         let to = match (from, to) {
-            // Only the end of its time away changes: it may be off by now, so that it could not be let go again.
+            // Change only the end of the maintenance window. The datanode may already be offline, and could then not
+            // complete ENTERING_MAINTENANCE a second time.
             (Operation::InMaintenance(_), Operation::EnteringMaintenance(until)) => Operation::InMaintenance(until),
             _ => to,
         };

@@ -1,4 +1,4 @@
-//! What admins want of the work that the leader does by itself: repair of containers, and balance between datanodes.
+//! Admin calls that start, stop and inspect the replication manager and the container balancer.
 
 use std::sync::Arc;
 
@@ -26,12 +26,12 @@ pub(super) async fn container_balancer(scm: &Scm, request: &wire::SetContainerBa
     scm.log.propose(None, Command::SetSwitch { work: Work::ContainerBalancer, switch }).await.map(|_| ())
 }
 
-/// As admins may wish it.
+/// Validates a balancer threshold that an admin requested.
 fn threshold(wanted: Option<f64>) -> Result<Option<f64>> {
     match wanted {
         Some(part) if !BALANCER_THRESHOLDS.contains(&part) => {
             let (least, most) = (BALANCER_THRESHOLDS.start() * 100.0, BALANCER_THRESHOLDS.end() * 100.0);
-            Err(Error::invalid(format!("the balancer's threshold must be {least} to {most} %")))
+            Err(Error::invalid(format!("the balancer's threshold must be between {least} and {most} %")))
         }
         _ => Ok(wanted),
     }
