@@ -1,7 +1,7 @@
-//! Block ranges out of open containers.
+//! Allocates block ranges from open containers.
 //!
-//! A container is spent when its reserved bytes reach its size or its local numbers run out. Block ids are allocated
-//! once: `next_local` and the container sequence change in the same batch as the response.
+//! A container is spent when its reserved bytes reach its size or its local IDs run out. No block ID is allocated
+//! twice, because `next_local` and the container sequence change in the same batch as the response.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::tables::sequence::Sequence;
 
 pub(super) fn allocate_blocks(view: &dyn Read, stamp: Stamp, request: AllocateBlocks) -> Result<Outcome> {
     if request.count == 0 {
-        return Ok(Outcome::refuse(Error::invalid("0 blocks were asked for; 1 is the least")));
+        return Ok(Outcome::refuse(Error::invalid("cannot allocate 0 blocks; the minimum is 1")));
     }
     let mut last_id = Sequence::Container.last(view)?;
     let opened_before = last_id;
@@ -40,10 +40,10 @@ pub(super) fn allocate_blocks(view: &dyn Read, stamp: Stamp, request: AllocateBl
         candidates.push(fresh);
     }
     if candidates.is_empty() {
-        let text = "no open container can be used and none can be opened";
+        let text = "cannot allocate blocks: no open container is usable, and too few datanodes can take a new one";
         return Ok(Outcome::refuse(Error::new(ErrorCode::InsufficientDatanodes, text)));
     }
-    // Requests take turns, so that containers on different nodes fill evenly.
+    // Rotate the first container between requests, so that containers on different datanodes fill evenly.
     let stripe = request.stripe.clamp(1, candidates.len());
     let turn = (stamp.sequence.wrapping_mul(stripe as u64) % candidates.len() as u64) as usize;
     candidates.rotate_left(turn);
@@ -79,7 +79,7 @@ pub(super) fn allocate_blocks(view: &dyn Read, stamp: Stamp, request: AllocateBl
     Ok(Outcome::done(rows, Reply::Allocated(ranges)))
 }
 
-/// Replaces the reservations of spent containers with the bytes that they really hold.
+/// Replaces the reservations of spent containers with the bytes that the containers actually store.
 pub(super) fn refill(view: &dyn Read, used: Vec<(ContainerId, u64)>) -> Result<Outcome> {
     let used: BTreeMap<ContainerId, u64> = used.into_iter().collect();
     let ids: Vec<ContainerId> = used.keys().copied().collect();
@@ -89,7 +89,8 @@ pub(super) fn refill(view: &dyn Read, used: Vec<(ContainerId, u64)>) -> Result<O
     })
 }
 
-/// Whether blocks may be written on these members: all usable, and as many as can be had.
+/// Returns whether blocks may be written to `members`. Every member must be usable, and there must be as many members
+/// as the replication and the number of usable datanodes allow.
 fn usable(members: &[DatanodeId], request: &AllocateBlocks) -> bool {
     let wanted = request.replication.replicas().min(request.usable.len()).max(request.replication.min_replicas());
     members.len() >= wanted && members.iter().all(|member| request.usable.binary_search(member).is_ok())
@@ -112,7 +113,8 @@ fn open_container(id: ContainerId, members: Vec<DatanodeId>, request: &AllocateB
     }
 }
 
-/// Takes up to `wanted` blocks, at least one: a container with room for none is spent and not asked.
+/// Allocates between 1 and `requested` blocks, and returns the first local ID and the count. At least one block always
+/// fits, because a full container is spent and is no longer a candidate.
 fn take(container: &mut Container, wanted: u32, share: u64, size: u64, now_ms: u64) -> (u32, u32) {
     let room = size.saturating_sub(container.reserved_bytes).div_ceil(share).max(1);
     let count = wanted.min(u32::try_from(room).unwrap_or(u32::MAX)).min(container.locals_left().max(1));

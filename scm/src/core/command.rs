@@ -1,4 +1,5 @@
-//! Settled requests: everything that came from clock, randomness or observation is in them.
+//! Commands of the state machine. A command contains every input that comes from the clock, the RNG or datanode
+//! reports, so executing it is deterministic.
 
 use ozone_common::id::{ContainerId, DatanodeId};
 use ozone_common::replication::Replication;
@@ -10,136 +11,141 @@ use crate::tables::node::Node;
 use crate::tables::operation::Operation;
 use crate::tables::switch::{Switch, Work};
 
-/// A change of the SCM's state.
+/// A change to the SCM's replicated state.
 #[derive(Clone, Debug)]
 pub enum Command {
     /// Stores high-water marks, or accepts a rollback.
     Marks(super::marks::MarkChange),
-    /// Hands out block ids.
+    /// Allocates block IDs.
     AllocateBlocks(AllocateBlocks),
-    /// A writer lost replicas: logs (container, epoch + 1, survivors) before anything is committed on fewer replicas.
+    /// Records that replicas failed during a write. The container's next epoch and its surviving members are logged
+    /// before the writer commits anything on fewer replicas.
     ReportFailedReplicas {
-        /// Of which container.
+        /// The container that was being written.
         container: ContainerId,
-        /// The epoch the writer wrote under.
+        /// The epoch under which the writer wrote.
         epoch: u32,
-        /// The members that failed it.
+        /// The members on which the write failed.
         failed: Vec<DatanodeId>,
     },
-    /// OPEN → CLOSING; others are left alone.
+    /// Moves containers from OPEN to CLOSING. Ignores containers in other states.
     CloseContainers {
-        /// Which.
+        /// The containers to close.
         containers: Vec<ContainerId>,
     },
-    /// Spent containers allocate blocks again; others are left alone.
+    /// Lets spent containers allocate blocks again. Ignores other containers.
     RefillContainers {
         /// The containers, each with the bytes that its fullest replica reported.
         containers: Vec<(ContainerId, u64)>,
     },
-    /// A node is dead: containers not yet closed go on without it where enough members remain, and take no more blocks in any case.
+    /// Removes a dead datanode from containers that are not yet closed, if enough members remain. The containers stop
+    /// allocating blocks in either case.
     DropMember {
-        /// Who.
+        /// The dead datanode.
         node: DatanodeId,
-        /// From which.
+        /// The containers to remove it from.
         containers: Vec<ContainerId>,
     },
-    /// CLOSING → CLOSED, where members that have all bytes between them are among the reporters; the others are lost.
+    /// Moves containers from CLOSING to CLOSED if the members that reported CLOSED together hold all the data. The
+    /// replicas of the other members count as lost.
     MarkClosed {
-        /// Which, each with the nodes that reported their replica CLOSED.
+        /// The containers, each with the datanodes that reported their replica as CLOSED.
         containers: Vec<(ContainerId, Vec<DatanodeId>)>,
     },
-    /// Other nodes hold CLOSED containers from now on.
+    /// Replaces the members of CLOSED containers.
     SetMembers {
-        /// Which, the epoch at which that was decided, and the members.
+        /// The containers, each with the epoch at which the change was planned and with its new members.
         containers: Vec<(ContainerId, u32, Vec<DatanodeId>)>,
     },
-    /// An admin, or what followed from an admin's wish, changes what a datanode is for.
+    /// Changes the operational state of datanodes, at an admin's request or as a later step of such a request.
     SetOperation {
-        /// Which, what it was thought to be, and what it is from now on.
+        /// The datanodes, each with its expected current state and its new state.
         nodes: Vec<(DatanodeId, Operation, Operation)>,
     },
-    /// An admin switches what the leader does by itself.
+    /// Starts, stops or configures one of the leader's background services at an admin's request.
     SetSwitch {
-        /// What is switched.
+        /// The service to change.
         work: Work,
-        /// How it is from now on.
+        /// The new setting.
         switch: Switch,
     },
-    /// Opens a container for the small blocks of another, which are CLOSED copies, or packed and sparse by now.
+    /// Opens a packed container for the small blocks of another container. The source is either CLOSED and replicated,
+    /// or already packed and now sparse.
     BeginPacking {
-        /// That the ids of the blocks name.
+        /// The original container, which the block IDs refer to.
         container: ContainerId,
-        /// Who holds the new one: as many as its code has shards.
+        /// The members of the new container, one for each shard.
         members: Vec<DatanodeId>,
-        /// What was deleted up to this transaction will not be in it.
+        /// Blocks deleted up to this transaction are left out of the new container.
         without: u64,
-        /// Every member carried out all deletes up to this transaction. Counts where the container is packed for the first time.
+        /// Every member has applied all deletes up to this transaction. Used only when the container is packed for the
+        /// first time.
         clean_through: u64,
     },
-    /// A container that is being filled with small blocks has come further, or to nothing.
+    /// Moves a packing to its next stage, or aborts it.
     GoOnPacking {
-        /// That the ids of the blocks name.
+        /// The original container, which the block IDs refer to.
         container: ContainerId,
-        /// The one that is being filled.
+        /// The packed container that is being written.
         into: ContainerId,
-        /// What came of it.
+        /// The step to take.
         step: Step,
     },
-    /// CLOSED → DELETING, where every block was deleted. Of packed ones the id that the blocks have is named.
+    /// Moves containers whose blocks have all been deleted from CLOSED to DELETING.
     DeleteEmptied {
-        /// Which.
+        /// The empty containers. For packed blocks, this is the ID of the original container.
         containers: Vec<ContainerId>,
     },
-    /// DELETING → DELETED: no replica is known any more.
+    /// Moves containers that have no reported replica left from DELETING to DELETED.
     MarkDeleted {
-        /// Which.
+        /// The containers to mark.
         containers: Vec<ContainerId>,
     },
-    /// Replaces high-water marks. A container whose mark has changed meanwhile is left alone.
+    /// Replaces the marks of containers. Ignores a container whose mark is no longer the expected one.
     SetContainerMarks {
         /// The containers, each with its expected mark and the new one.
         containers: Vec<(ContainerId, Option<Mark>, Mark)>,
     },
-    /// A member reported a block of these for the first time.
+    /// Records that a member reported a block of each container for the first time.
     MarkReported {
-        /// Which.
+        /// The containers to mark.
         containers: Vec<ContainerId>,
     },
-    /// Takes blocks to delete over from the OM.
+    /// Appends blocks that the OM has freed to the deletion log.
     QueueDeletes {
-        /// The OM's queue position; one taken over before is answered without effect.
+        /// Position in the OM's delete queue. A position that was already accepted succeeds without effect.
         om_sequence: u64,
-        /// What to delete.
+        /// The block ranges to delete, by container.
         containers: Vec<(ContainerId, Vec<Range>)>,
     },
-    /// Forgets transactions that all members answered.
+    /// Removes the delete transactions that all members have acknowledged.
     FinishDeletes {
-        /// Transactions, each with the nodes that answered it durably.
+        /// The transactions, each with the datanodes that have applied it durably.
         done: Vec<(u64, Vec<DatanodeId>)>,
     },
-    /// A datanode (re)registered.
+    /// Registers a new or reconnecting datanode.
     RegisterNode {
-        /// Its record; `registered_ms` is set here.
+        /// The datanode's record. The state machine sets `registered_ms`.
         node: Node,
     },
 }
 
-/// See [`Command::AllocateBlocks`].
+/// The parameters of [`Command::AllocateBlocks`].
 #[derive(Clone, Debug)]
 pub struct AllocateBlocks {
-    /// Of which containers.
+    /// Replication of the containers to allocate from.
     pub replication: Replication,
-    /// How many blocks, at least 1. Fewer may be handed out, never none.
+    /// Number of blocks, at least 1. A successful command may allocate fewer, but never zero.
     pub count: u32,
-    /// What the holder may write in total.
+    /// Total number of bytes that the grant's holder may write.
     pub reserve_bytes: u64,
-    /// Nodes on which blocks may be placed now, sorted: healthy and not excluded.
+    /// Sorted list of the datanodes that can take blocks now, because they are healthy and not excluded.
     pub usable: Vec<DatanodeId>,
-    /// Member lists for containers that may have to be opened.
+    /// Member lists for new containers, in case any must be opened.
     pub placements: Vec<Vec<DatanodeId>>,
-    /// Size of a container, bytes.
+    /// Size of a container in bytes.
     pub container_size: u64,
-    /// How many containers of this replication should be open at least.
+    /// Minimum number of containers of this replication to keep open.
     pub open_target: usize,
     /// Number of containers that the blocks are spread over, if that many are open.
     pub stripe: usize,

@@ -1,4 +1,4 @@
-//! The life of a container after it was opened.
+//! State and membership changes of a container after it has been opened.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ fn not_found(id: ContainerId) -> Error {
     Error::new(ErrorCode::ContainerNotFound, format!("container {id} does not exist"))
 }
 
-/// The container without `failed`, under the next epoch, no longer open.
+/// Returns the container in state CLOSING, under the next epoch and without the `failed` members.
 fn without(container: &Container, failed: &[DatanodeId]) -> Container {
     let mut after = container.clone();
     after.members.retain(|member| !failed.contains(member));
@@ -25,7 +25,8 @@ fn without(container: &Container, failed: &[DatanodeId]) -> Container {
     after
 }
 
-/// Idempotent: where none of `failed` is a member any more, the answer is the container as it is.
+/// Removes the `failed` members and starts closing the container. The command is idempotent: if none of them is still a
+/// member, the reply contains the unchanged container.
 pub(super) fn report_failed_replicas(
     view: &dyn Read,
     id: ContainerId,
@@ -34,7 +35,7 @@ pub(super) fn report_failed_replicas(
 ) -> Result<Outcome> {
     let Some(before) = container::get(view, id)? else { return Ok(Outcome::refuse(not_found(id))) };
     if epoch == 0 || epoch > before.epoch {
-        let text = format!("epoch {epoch} of container {id} was never given out; it is at {}", before.epoch);
+        let text = format!("invalid epoch {epoch} for container {id}, whose current epoch is {}", before.epoch);
         return Ok(Outcome::refuse(Error::invalid(text)));
     }
     let (mut rows, mut after) = (Batch::new(), before.clone());
@@ -45,13 +46,13 @@ pub(super) fn report_failed_replicas(
         }
         after = match before.replication.scheme() {
             None => without(&before, failed),
-            // Shards keep their places; the writer writes the block again elsewhere.
+            // Shards keep their positions, so no member is removed. The writer rewrites the block elsewhere.
             Some(_) => Container { state: ContainerState::Closing, ..before.clone() },
         };
         let (left, needed) = (after.members.len(), before.replication.min_replicas());
         if left < needed {
             let text = format!(
-                "container {id} would keep {left} of {} replicas where {needed} are needed; write the block again elsewhere",
+                "container {id} would keep {left} of {} replicas, but needs {needed}; write the block again elsewhere",
                 before.members.len()
             );
             return Ok(Outcome::refuse(Error::new(ErrorCode::InsufficientDatanodes, text)));
@@ -80,7 +81,7 @@ pub(super) fn drop_member(view: &dyn Read, node: DatanodeId, ids: &[ContainerId]
         if container.members.len() > container.replication.min_replicas() {
             return Some(without(container, &[node]));
         }
-        // The rest would be too few to go on without it: it stays a member, and the container is closed when it returns.
+        // Too few members would remain. The datanode stays a member, and the container is closed when it returns.
         let open = container.state == ContainerState::Open;
         open.then(|| Container { state: ContainerState::Closing, ..container.clone() })
     })
@@ -91,18 +92,19 @@ pub(super) fn mark_closed(view: &dyn Read, reported: Vec<(ContainerId, Vec<Datan
     let ids: Vec<ContainerId> = reported.keys().copied().collect();
     let mut outcome = change(view, &ids, |container| {
         let reporters = reported.get(&container.id)?;
-        // Who is lost is replaced once it is closed.
+        // Lost members are replaced after the container is closed.
         let closed = container.members.iter().filter(|member| reporters.contains(member)).count();
         let enough = closed >= container.replication.readable_from();
         (container.state == ContainerState::Closing && enough).then(|| Container {
             state: ContainerState::Closed,
             reported: true,
-            // No member ever reported a block, so empty placeholders are no sign of a loss.
+            // If no member ever reported a block, empty placeholder replicas do not indicate data loss.
             mark: container.mark.clone().or_else(|| (!container.reported).then(Mark::default)),
             ..container.clone()
         })
     })?;
-    // What is packed is durable once each member has closed its replica: one that comes back later may have lost some of it, and nobody would know.
+    // Packed data is durable only after every member has closed its replica. A member that returns later may have lost
+    // some of it undetected, so the packing no longer counts as written.
     let mut unsure = Vec::new();
     for found in container::each(view, &ids) {
         if let (id, Some(container)) = found?
@@ -123,7 +125,8 @@ pub(super) fn mark_closed(view: &dyn Read, reported: Vec<(ContainerId, Vec<Datan
     Ok(outcome)
 }
 
-/// Under the next epoch: a replica that was dropped counts for nothing, whatever it says.
+/// Replaces the members of CLOSED containers under the next epoch, so that a dropped replica no longer counts,
+/// regardless of its reports.
 pub(super) fn set_members(view: &dyn Read, wanted: Vec<(ContainerId, u32, Vec<DatanodeId>)>) -> Result<Outcome> {
     let wanted: BTreeMap<ContainerId, (u32, Vec<DatanodeId>)> =
         wanted.into_iter().map(|(id, epoch, members)| (id, (epoch, members))).collect();
@@ -148,7 +151,7 @@ pub(super) fn set_marks(view: &dyn Read, wanted: Vec<(ContainerId, Option<Mark>,
         let (before, after) = wanted.get(&container.id)?;
         (container.mark == *before).then(|| Container { mark: Some(after.clone()), ..container.clone() })
     })?;
-    // A mark calls for no command to any datanode.
+    // A new mark requires no command to a datanode, so drop the hints.
     Ok(Outcome { hints: Vec::new(), ..outcome })
 }
 
@@ -163,7 +166,9 @@ pub(super) fn mark_reported(view: &dyn Read, ids: &[ContainerId]) -> Result<Outc
     change(view, ids, |container| (!container.reported).then(|| Container { reported: true, ..container.clone() }))
 }
 
-/// Changes those of `ids` that exist and that `with` wants changed. Others are no error: the facts moved on since the command was made.
+/// Stores the record that `update` returns for each container in `ids`. A container that does not exist, or for which
+/// `update` returns `None`, is skipped without an error, because the state may have changed since the command was
+/// built.
 pub(super) fn change(
     view: &dyn Read,
     ids: &[ContainerId],

@@ -1,4 +1,5 @@
-//! Blocks to delete: taken over from the OM once, kept until every member answered.
+//! The deletion log. The SCM accepts each batch of deletes from the OM once, and keeps it until every member has
+//! acknowledged it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,9 +26,10 @@ pub(super) fn queue_deletes(
     let mut containers: BTreeMap<ContainerId, (Container, Vec<Range>)> = BTreeMap::new();
     let ids: Vec<ContainerId> = wanted.iter().map(|(id, _)| *id).collect();
     for (found, (id, ranges)) in container::each(view, &ids).zip(wanted) {
-        // An id that was never handed out is a fault of the OM's books: refused loudly, since skipping it would hide lost space or lost data.
+        // An ID that was never allocated means that the OM's metadata is wrong. Reject the command, because skipping
+        // the ID would hide leaked space or lost data.
         let (_, Some(container)) = found? else {
-            let text = format!("blocks of container {id} are to be deleted, which does not exist");
+            let text = format!("cannot delete blocks of container {id}: the container does not exist");
             return Ok(Outcome::refuse(Error::new(ErrorCode::ContainerNotFound, text)));
         };
         if matches!(container.replication.redundancy, Redundancy::EcPacked(_)) {
@@ -36,8 +38,10 @@ pub(super) fn queue_deletes(
         for range in &ranges {
             let end = range.first.checked_add(range.count);
             if range.first == 0 || range.count == 0 || end.is_none_or(|end| end > container.next_local) {
-                let text =
-                    format!("blocks {} and {} more of container {id} were never handed out", range.first, range.count);
+                let text = format!(
+                    "cannot delete {} blocks from local ID {} of container {id}: the range was never allocated",
+                    range.count, range.first
+                );
                 return Ok(Outcome::refuse(Error::invalid(text)));
             }
         }
@@ -55,7 +59,7 @@ pub(super) fn queue_deletes(
         if let Some(packing) = packing::get(view, id)? {
             packing.note_delete(&mut rows, transaction, &ranges);
         }
-        // Of one that is being deleted there is nothing else to be done.
+        // A container that is being deleted needs no block deletes.
         if container.state < ContainerState::Deleting {
             present.push((id, ranges));
         }
@@ -66,8 +70,8 @@ pub(super) fn queue_deletes(
     Ok(Outcome::done(rows, Reply::Empty).hint(Hint::Deletes))
 }
 
-/// Whether `acked` covers every present member of every container of the transaction. A member dropped since is not waited for: its replica
-/// counts for nothing until it was reconciled.
+/// Returns whether `acked` includes every current member of every container in the transaction. A member that was
+/// dropped in the meantime is not required, because its replica does not count until it has been reconciled.
 pub fn is_done(view: &dyn Read, deletion: &Deletion, acked: &[DatanodeId]) -> Result<bool> {
     let ids: Vec<ContainerId> = deletion.containers.iter().map(|(id, _)| *id).collect();
     let acked: BTreeSet<&DatanodeId> = acked.iter().collect();

@@ -1,4 +1,5 @@
-//! What must hold of the SCM's state, by name. Plain functions over a view: they serve property tests, simulation and offline checks.
+//! Named invariants of the SCM's state. They are plain functions over a view, so that property tests, the simulator and
+//! offline checks can all use them.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +11,15 @@ use crate::tables::container::{self, Container, ContainerState};
 use crate::tables::sequence::Sequence;
 use crate::tables::{deleted_block, node, packing};
 
-/// A broken invariant: its name, and what broke it.
+/// A violated invariant: its name, and a description of the offending state.
 pub type Violation = (&'static str, String);
 
-/// All containers of a view.
+/// Returns all containers in a view.
 pub fn containers(view: &dyn Read) -> Result<BTreeMap<ContainerId, Container>> {
     container::scan(view, 0)?.map(|container| container.map(|container| (container.id, container))).collect()
 }
 
-/// Checks a state by itself.
+/// Returns the invariants that a single state violates.
 pub fn check_state(view: &dyn Read) -> Result<Vec<Violation>> {
     let mut found = Vec::new();
     let all = containers(view)?;
@@ -33,16 +34,16 @@ pub fn check_state(view: &dyn Read) -> Result<Vec<Violation>> {
                 found.push((name, format!("{container:?}")));
             }
         };
-        broken("a container's id is one that was given out", id.get() <= last);
-        broken("a container's members differ", members.len() == container.members.len());
+        broken("a container's ID has been allocated", id.get() <= last);
+        broken("a container's members are distinct", members.len() == container.members.len());
         broken(
-            "a container has at most as many members as replicas, but for those that are leaving a CLOSED one",
+            "a container has no more members than replicas until it is CLOSED",
             members.len() <= container.replication.replicas() || container.state >= ContainerState::Closed,
         );
         broken("every container keeps min_replicas members", members.len() >= container.replication.min_replicas());
         broken("epochs begin at 1", container.epoch >= 1);
-        broken("local numbers lie in 1 to the limit", (1..=LOCAL_MAX + 1).contains(&container.next_local));
-        broken("a container without local numbers is spent", container.locals_left() > 0 || container.spent_ms > 0);
+        broken("local IDs are between 1 and the maximum", (1..=LOCAL_MAX + 1).contains(&container.next_local));
+        broken("a container without free local IDs is spent", container.locals_left() > 0 || container.spent_ms > 0);
         broken("a CLOSED container was reported", container.state != ContainerState::Closed || container.reported);
         for member in members {
             if node::get(view, member)?.is_none() {
@@ -58,24 +59,24 @@ pub fn check_state(view: &dyn Read) -> Result<Vec<Violation>> {
         let is_packed = matches!(container.replication.redundancy, Redundancy::EcPacked(_));
         let goes = container.state >= ContainerState::Deleting;
         if of(container.id).is_some() && goes != is_read_elsewhere {
-            found.push(("packed blocks are read in one place", format!("{container:?}")));
+            found.push(("packed blocks are read from exactly one container", format!("{container:?}")));
         }
         let users =
             packings.iter().filter(|packing| [packing.packed, packing.next].contains(&Some(container.id))).count();
         if is_packed && usize::from(!goes) != users {
-            found.push(("a packed container is there for the blocks of one other", format!("{container:?}")));
+            found.push(("a live packed container belongs to exactly one packing", format!("{container:?}")));
         }
     }
     let mut index: Vec<_> = all.values().filter_map(container::key_in_index).collect();
     index.sort_unstable();
     if index != container::active_keys(view)? {
-        found.push(("the index holds exactly the unsettled containers", format!("{index:?}")));
+        found.push(("the index contains exactly the active containers", format!("{index:?}")));
     }
     let last = Sequence::DeleteTransaction.last(view)?;
     for deletion in deleted_block::scan(view, 0)? {
         let deletion = deletion?;
         if deletion.transaction > last {
-            found.push(("a transaction's number is one that was given out", format!("{deletion:?}")));
+            found.push(("a transaction's number has been allocated", format!("{deletion:?}")));
         }
         for (id, ranges) in &deletion.containers {
             let known = all.get(id);
@@ -83,14 +84,14 @@ pub fn check_state(view: &dyn Read) -> Result<Vec<Violation>> {
                 r.first > 0 && r.count > 0 && known.is_some_and(|c| r.first + r.count <= c.next_local)
             };
             if ranges.is_empty() || !ranges.iter().all(inside) {
-                found.push(("only blocks that were handed out are deleted", format!("{deletion:?}")));
+                found.push(("only allocated blocks are deleted", format!("{deletion:?}")));
             }
         }
     }
     Ok(found)
 }
 
-/// Checks that a later state may follow an earlier one.
+/// Returns the invariants that the transition from `before` to `after` violates.
 pub fn check_step(
     before: &BTreeMap<ContainerId, Container>,
     after: &BTreeMap<ContainerId, Container>,
@@ -98,7 +99,7 @@ pub fn check_step(
     let mut found = Vec::new();
     for (id, old) in before {
         let Some(new) = after.get(id) else {
-            found.push(("a container's record stays", format!("{old:?}")));
+            found.push(("a container's record is never removed", format!("{old:?}")));
             continue;
         };
         let mut broken = |name, holds: bool| {
@@ -106,22 +107,22 @@ pub fn check_step(
                 found.push((name, format!("{old:?} became {new:?}")));
             }
         };
-        broken("a container's state never goes back", new.state >= old.state);
-        broken("an epoch only grows", new.epoch >= old.epoch);
-        broken("a change of members is a new epoch", new.members == old.members || new.epoch > old.epoch);
+        broken("a container's state only moves forward", new.state >= old.state);
+        broken("an epoch never decreases", new.epoch >= old.epoch);
+        broken("a change of members raises the epoch", new.members == old.members || new.epoch > old.epoch);
         let is_closed = old.state == ContainerState::Closed;
-        broken("members only leave until it is CLOSED", is_closed || new.members.iter().all(|member| old.has(*member)));
-        broken("shards keep their places", {
+        broken("only a CLOSED container gains members", is_closed || new.members.iter().all(|member| old.has(*member)));
+        broken("shards keep their positions", {
             let moved = || old.members.iter().zip(&new.members).any(|(old, new)| old != new);
             old.replication.scheme().is_none() || old.members.len() == new.members.len() && (is_closed || !moved())
         });
-        broken("a block id is given out once", new.next_local >= old.next_local);
-        broken("a spent or closing container gives out nothing", {
+        broken("a block ID is allocated only once", new.next_local >= old.next_local);
+        broken("a spent or closing container allocates no blocks", {
             new.next_local == old.next_local || (old.state == ContainerState::Open && old.spent_ms == 0)
         });
         let is_refilled = old.can_refill() && new.spent_ms == 0;
         broken("reservations shrink only by a refill", new.reserved_bytes >= old.reserved_bytes || is_refilled);
-        broken("a reported container stays one", new.reported || !old.reported);
+        broken("a reported container stays reported", new.reported || !old.reported);
         broken("a container keeps its replication", new.replication == old.replication);
     }
     found

@@ -11,16 +11,16 @@ use crate::tables::container::{self, Container, ContainerState, Phase};
 use crate::tables::marks::{self, NodeMark, TIMELINE};
 use crate::tables::sequence::Sequence;
 
-/// Container ids and delete transactions that are skipped after a rollback, beyond the highest that any role reported.
+/// Number of container IDs and delete transactions to skip after a rollback, beyond the highest that any role reported.
 /// The lost history may have issued a few more after the last mark was stored.
 const SKIPPED_IDS: u64 = 10_000;
 
-/// A change of the marks.
+/// A change to the stored high-water marks.
 #[derive(Clone, Debug)]
 pub enum MarkChange {
     /// Stores the OM's mark if it is later than the stored one.
     RecordOm(Mark),
-    /// Stores how far datanodes have advanced, and notes each one that started on older files.
+    /// Stores the progress of datanodes, and flags each datanode that started on older files.
     RecordNodes(Vec<NodeProgress>),
     /// Continues with the current state although other roles have seen a later one.
     AcceptScmRollback(HighWater),
@@ -31,13 +31,13 @@ pub enum MarkChange {
 /// A datanode's counter of stored marks, as reported.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeProgress {
-    /// The datanode.
+    /// The reporting datanode.
     pub node: DatanodeId,
-    /// The run of its process.
+    /// Identifies the current run of the datanode's process.
     pub incarnation: Bytes,
-    /// The counter when that process started.
+    /// Value of the counter when that process started.
     pub saves_at_start: u64,
-    /// The counter now.
+    /// Current value of the counter.
     pub saves: u64,
 }
 
@@ -46,7 +46,7 @@ pub struct NodeProgress {
 pub struct HighWater {
     /// The position in the SCM's history.
     pub mark: Mark,
-    /// The highest container id.
+    /// The highest container ID.
     pub container: u64,
     /// The highest delete transaction.
     pub delete_transaction: u64,
@@ -95,7 +95,7 @@ fn record_node(view: &dyn Read, stamp: Stamp, progress: NodeProgress, rows: &mut
     let stored = marks::node(view, progress.node)?;
     let mut next = NodeMark { incarnation: progress.incarnation, saves: progress.saves, ..stored.clone() };
     if next.incarnation == stored.incarnation {
-        // A new leader may have seen less of this process than the previous one.
+        // A new leader may have seen fewer reports from this process than the previous leader did.
         next.saves = next.saves.max(stored.saves);
     } else if progress.saves_at_start < stored.saves {
         next.rolled_back_ms = stamp.now_ms.max(1);
@@ -107,8 +107,9 @@ fn record_node(view: &dyn Read, stamp: Stamp, progress: NodeProgress, rows: &mut
     Ok(())
 }
 
-/// The lost history may have issued any remaining block id of the containers that were filling. They are closed, and
-/// all their ids count as issued, so that none is issued twice and the OM's deletes of those blocks are accepted.
+/// The lost history may have issued any remaining block ID of the containers that were filling. This closes those
+/// containers and counts all their IDs as issued, so that no ID is issued twice and the SCM accepts the OM's deletes of
+/// those blocks.
 fn accept_scm_rollback(view: &dyn Read, stamp: Stamp, seen: HighWater) -> Result<Outcome> {
     let (mut rows, mut closed) = (Batch::new(), Vec::new());
     for phase in [Phase::Filling, Phase::Spent, Phase::Closing] {

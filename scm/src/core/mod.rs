@@ -1,6 +1,7 @@
-//! The replicated state machine: what each command does to the tables. Pure: no clock, no randomness, no I/O but the view.
+//! The replicated state machine, which computes the table changes of each command. The code is pure: it uses no clock,
+//! no randomness and no I/O other than reading the view.
 //!
-//! Invariants have names in [`invariants`]; property tests run them after every command.
+//! [`invariants`] lists the invariants by name. Property tests check them after every command.
 
 pub mod command;
 pub mod invariants;
@@ -24,47 +25,48 @@ use crate::tables::marks::TIMELINE;
 use crate::tables::node::Node;
 pub use command::{AllocateBlocks, Command};
 
-/// Blocks handed out.
+/// A range of blocks allocated in one container.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AllocatedRange {
-    /// The container, after the allocation.
+    /// The container's record after the allocation.
     pub container: Container,
-    /// The first block's local number.
+    /// Local ID of the first block.
     pub first_local: u32,
-    /// How many.
+    /// Number of blocks.
     pub count: u32,
-    /// The members' records, in pipeline order.
+    /// Records of the member datanodes, in pipeline order.
     pub replicas: Vec<Node>,
 }
 
-/// The answer to a command.
+/// The reply to a successful command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reply {
-    /// Done.
+    /// The command returns no data.
     Empty,
-    /// To [`Command::AllocateBlocks`].
+    /// The reply to [`Command::AllocateBlocks`].
     Allocated(Vec<AllocatedRange>),
-    /// To [`Command::ReportFailedReplicas`]: the container and its members as they are now.
+    /// The reply to [`Command::ReportFailedReplicas`] and [`Command::BeginPacking`]: the current records of the
+    /// container and of its members.
     Container(Container, Vec<Node>),
 }
 
-/// What became possible. May be lost; loops find the same work from the tables.
+/// Notifies the background tasks of new work. A hint may be lost, because the tasks also find the work in the tables.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Hint {
-    /// Containers whose replicas may now need a command.
+    /// The replicas of these containers may now need a command.
     Containers(Vec<ozone_common::id::ContainerId>),
     /// Deletes were queued.
     Deletes,
 }
 
-/// What a command does: changes with an answer, or a refusal.
+/// The result of executing a command: row changes with a reply, or a rejection.
 #[derive(Debug)]
 pub struct Outcome {
-    /// Row changes; none for a refusal.
+    /// The row changes. Empty if the command was rejected.
     pub rows: Batch,
-    /// The answer.
+    /// The reply, or the reason for the rejection.
     pub reply: std::result::Result<Reply, Error>,
-    /// See [`Hint`].
+    /// Notifications for the background tasks.
     pub hints: Vec<Hint>,
 }
 
@@ -81,12 +83,12 @@ impl Outcome {
     }
 }
 
-/// Decides what `command` does. Total: an invalid command is a refusal.
+/// Computes the outcome of `command`. An invalid command yields an outcome that rejects it, not an error.
 ///
 /// # Errors
-/// Only where the view cannot be read.
+/// Fails only if the view cannot be read.
 pub fn execute(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcome> {
-    // Storing a mark must not create a new one, and registrations go on while the SCM is behind.
+    // Storing a mark must not create a new mark, and datanodes still register while the SCM is behind a mark.
     let advances = !matches!(command, Command::Marks(_) | Command::RegisterNode { .. });
     let mut outcome = run(view, stamp, command)?;
     if advances && !outcome.rows.is_empty() {
@@ -127,14 +129,15 @@ fn run(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcome> {
     }
 }
 
-/// The records of `members`, in their order.
+/// Returns the datanode records of a container's members, in member order.
 fn members(view: &dyn Read, container: &Container) -> Result<std::result::Result<Vec<Node>, Error>> {
     let mut found = Vec::with_capacity(container.members.len());
     for id in &container.members {
         match crate::tables::node::get(view, *id)? {
             Some(node) => found.push(node),
             None => {
-                let text = format!("member {id} of container {} has no record", container.id);
+                let text =
+                    format!("datanode {id} is a member of container {}, but its record was not found", container.id);
                 return Ok(Err(Error::internal(text)));
             }
         }

@@ -1,4 +1,5 @@
-//! Random commands, with crashes and replay, against the invariants and a plain model of what was promised to callers.
+//! Runs random commands with crashes and log replay, and checks the state against the invariants and against a simple
+//! model of the acknowledged replies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,7 +40,7 @@ fn node(n: u8, incarnation: u8) -> Node {
     }
 }
 
-/// The group in small: a log of effects and a store that replays it after a crash.
+/// A minimal stand-in for a consensus group: a log of effects, and a store that replays the log after a crash.
 struct Machine {
     store: MemStore,
     log: Vec<Batch>,
@@ -59,7 +60,7 @@ impl Machine {
         self.sequence += 1;
         let stamp = Stamp { now_ms: self.now_ms, term: 1, sequence: self.sequence, layout: FIRST_LAYOUT };
         let outcome = execute(&self.store, stamp, command).unwrap();
-        assert!(outcome.reply.is_ok() || outcome.rows.is_empty(), "a refusal changes nothing");
+        assert!(outcome.reply.is_ok() || outcome.rows.is_empty(), "a rejected command must change no rows");
         self.apply(outcome.rows.clone());
         outcome
     }
@@ -78,7 +79,7 @@ impl Machine {
         for rows in self.log.split_off(position) {
             self.apply(rows);
         }
-        assert_eq!(dump(&self.store), before, "replay leads to the same state");
+        assert_eq!(dump(&self.store), before, "replay must restore the same state");
     }
 
     fn containers(&self) -> BTreeMap<ContainerId, Container> {
@@ -154,7 +155,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     (begun, prop::collection::vec(step, 1..60)).prop_map(|(begun, rest)| [begun, rest].concat())
 }
 
-/// From small blocks to their second packing. Half of all runs begin somewhere on this way, which chance alone hardly finds.
+/// Returns the steps from allocating small blocks to packing them a second time. Half of all runs start with a prefix
+/// of these steps, because random steps rarely reach these states.
 fn packing_twice() -> Vec<Step> {
     let (replication, all) = ("xor-2-1-1024k".parse::<Replication>().unwrap().small(), || vec![1, 2, 3]);
     vec![
@@ -169,11 +171,11 @@ fn packing_twice() -> Vec<Step> {
     ]
 }
 
-/// What callers were told.
+/// The state that the replies have promised to callers.
 #[derive(Default)]
 struct Promised {
     blocks: BTreeSet<(ContainerId, u32)>,
-    /// Transactions that must still be there, with the members that must answer.
+    /// Delete transactions that must still be in the log, each with the container whose members must acknowledge it.
     deletions: BTreeMap<u64, ContainerId>,
     om_sequence: u64,
     switches: BTreeMap<Work, Switch>,
@@ -218,14 +220,14 @@ fn step(machine: &mut Machine, promised: &mut Promised, step: &Step) {
             assert!(total >= 1 && total <= *count);
             for range in ranges {
                 let container = &range.container;
-                assert_eq!(machine.containers()[&container.id], *container, "the answer is the record");
+                assert_eq!(machine.containers()[&container.id], *container, "the reply must match the stored record");
                 assert_eq!(container.state, ContainerState::Open);
                 assert_eq!(container.replication, replication);
                 assert!(container.members.iter().all(|member| allowed.contains(member)));
                 assert_eq!(range.replicas.iter().map(|n| n.id).collect::<Vec<_>>(), container.members);
                 for local in range.first_local..range.first_local + range.count {
                     assert!(container.id.block(local).is_some());
-                    assert!(promised.blocks.insert((container.id, local)), "a block id is given out once");
+                    assert!(promised.blocks.insert((container.id, local)), "a block ID was allocated twice");
                 }
             }
         }
@@ -237,9 +239,9 @@ fn step(machine: &mut Machine, promised: &mut Promised, step: &Step) {
             let report = Command::ReportFailedReplicas { container: id, epoch, failed: failed.clone() };
             match machine.run(report.clone()).reply {
                 Ok(Reply::Container(told, nodes)) => {
-                    assert_eq!(machine.containers()[&id], told, "logged before it is answered");
+                    assert_eq!(machine.containers()[&id], told, "the change must be logged before the reply");
                     let keeps_places = told.replication.scheme().is_some();
-                    assert!(keeps_places || failed.iter().all(|node| !told.has(*node)), "survivors only");
+                    assert!(keeps_places || failed.iter().all(|node| !told.has(*node)), "only survivors may remain");
                     assert!(told.members.len() >= told.replication.min_replicas());
                     assert_eq!(nodes.len(), told.members.len());
                     let dropped = before.unwrap().members.len() != told.members.len();
@@ -247,7 +249,7 @@ fn step(machine: &mut Machine, promised: &mut Promised, step: &Step) {
                     assert_eq!(
                         machine.run(report).reply,
                         Ok(Reply::Container(told, nodes)),
-                        "a repeat changes nothing"
+                        "a repeated report must change nothing"
                     );
                 }
                 Ok(other) => panic!("{other:?}"),
@@ -310,7 +312,7 @@ fn step(machine: &mut Machine, promised: &mut Promised, step: &Step) {
             let now = Sequence::DeleteTransaction.last(&machine.store).unwrap();
             let given = (*first..first + count).all(|local| promised.blocks.contains(&(id, local))) && *count > 0;
             if *repeat {
-                assert_eq!((outcome.reply, now), (Ok(Reply::Empty), last), "taken over once");
+                assert_eq!((outcome.reply, now), (Ok(Reply::Empty), last), "a repeated request must have no effect");
             } else if given {
                 assert_eq!((outcome.reply, now), (Ok(Reply::Empty), last + 1));
                 if machine.containers()[&id].state < ContainerState::Deleting {
@@ -318,7 +320,7 @@ fn step(machine: &mut Machine, promised: &mut Promised, step: &Step) {
                 }
                 promised.om_sequence = sequence;
             } else {
-                assert!(outcome.reply.is_err(), "blocks never handed out");
+                assert!(outcome.reply.is_err(), "deleting unallocated blocks must fail");
             }
         }
         Step::Finish { transaction, acked } => {
@@ -336,7 +338,7 @@ fn step(machine: &mut Machine, promised: &mut Promised, step: &Step) {
             let members = ids(members).into_iter().collect::<BTreeSet<_>>().into_iter().take(3).collect();
             let container = ContainerId::new(*container).unwrap();
             let without = tables::packing::deleted(&machine.store, container).unwrap().1;
-            // Refused where there is nothing to be packed; what must hold is among the invariants.
+            // The command is rejected if there is nothing to pack. The invariants check the result.
             let clean_through = 0;
             let _ = machine.run(Command::BeginPacking { container, members, without, clean_through }).reply;
         }
@@ -374,9 +376,9 @@ proptest! {
             prop_assert_eq!(invariants::check_state(&machine.store).unwrap(), vec![], "after {:?}", one);
             prop_assert_eq!(invariants::check_step(&before, &after), vec![], "by {:?}", one);
             let kept: Vec<u64> = deleted_block::scan(&machine.store, 0).unwrap().map(|d| d.unwrap().transaction).collect();
-            prop_assert_eq!(kept, promised.deletions.keys().copied().collect::<Vec<_>>(), "removed only when all answered");
+            prop_assert_eq!(kept, promised.deletions.keys().copied().collect::<Vec<_>>(), "a transaction is removed only after all members acknowledged it");
             for work in [Work::ReplicationManager, Work::ContainerBalancer] {
-                prop_assert_eq!(work.switch(&machine.store).unwrap(), promised.switches.get(&work).copied(), "as admins said last");
+                prop_assert_eq!(work.switch(&machine.store).unwrap(), promised.switches.get(&work).copied(), "the last setting must be stored");
             }
             before = after;
         }
@@ -421,15 +423,15 @@ fn two_containers_take_turns_and_are_spent_by_reservation() {
             used.insert(range.container.id.get());
         }
     }
-    assert_eq!(used, BTreeSet::from([1, 2]), "few containers, filled in turn");
-    // 1,600 of 2,000 bytes are free; the request is cut at the containers' sizes and goes on in a third.
+    assert_eq!(used, BTreeSet::from([1, 2]), "two containers are filled alternately");
+    // 1,600 of 2,000 bytes are free, so the request fills both containers and continues in a third.
     let found = ranges(allocate(&mut machine, &[1, 2, 3], 20, 2000));
     let shares: Vec<(u64, u32, bool)> =
         found.iter().map(|r| (r.container.reserved_bytes, r.count, r.container.spent_ms > 0)).collect();
     assert_eq!(shares, [(1000, 8, true), (1000, 8, true), (400, 4, false)]);
     assert!(
         found.iter().all(|range| range.container.state == ContainerState::Open),
-        "its blocks are yet to be written"
+        "a spent container stays open until its blocks are written"
     );
     assert!(!ranges(allocate(&mut machine, &[1, 2, 3], 1, 1)).iter().any(|range| range.container.spent_ms > 0));
 }
@@ -517,7 +519,7 @@ fn a_restarted_member_closes_its_open_containers_and_a_reconnect_does_not() {
     let mut machine = three_nodes();
     allocate(&mut machine, &[1, 2, 3], 10, 100).reply.unwrap();
     machine.run(Command::RegisterNode { node: Node { data_port: 99, ..node(1, 0) } });
-    assert!(machine.containers().values().all(|c| c.state == ContainerState::Open), "the same run, at another port");
+    assert!(machine.containers().values().all(|c| c.state == ContainerState::Open), "same incarnation, new port");
     machine.run(Command::RegisterNode { node: node(1, 1) });
     assert!(
         machine
@@ -526,7 +528,7 @@ fn a_restarted_member_closes_its_open_containers_and_a_reconnect_does_not() {
             .all(|c| c.state == ContainerState::Closing && c.epoch == 1 && c.members.len() == 3)
     );
     let fresh = ranges(allocate(&mut machine, &[1, 2, 3], 1, 1));
-    assert!(fresh[0].container.id.get() > 2, "new ones are opened");
+    assert!(fresh[0].container.id.get() > 2, "a new container is opened");
 }
 
 #[test]
@@ -557,7 +559,11 @@ fn a_closed_container_loses_no_member_and_a_report_about_an_unknown_epoch_is_ref
         matches!(report(&mut machine, 1, &[4]), Ok(Reply::Container(container, _)) if container.members.len() == 3)
     );
     machine.run(Command::DropMember { node: node_id(1), containers: vec![id] }).reply.unwrap();
-    assert_eq!(machine.containers()[&id].members.len(), 3, "its repair is another matter");
+    assert_eq!(
+        machine.containers()[&id].members.len(),
+        3,
+        "only the replication manager changes the members of a closed container"
+    );
 }
 
 #[test]
@@ -575,7 +581,7 @@ fn blocks_are_neither_deleted_nor_packed_by_the_id_of_the_container_that_they_ar
     }
 }
 
-/// Small blocks are packed, deleted, packed anew without what was deleted, and gone once all were.
+/// Packs small blocks, deletes some, repacks the rest, and removes the packed container after the last delete.
 #[test]
 fn packed_blocks_are_read_somewhere_until_the_last_is_deleted() {
     let mut machine = three_nodes();
@@ -614,24 +620,32 @@ fn packed_blocks_are_read_somewhere_until_the_last_is_deleted() {
         machine.run(Command::GoOnPacking { container: id, into, step }).reply.map(|_| ()).map_err(|error| error.code)
     };
     let state = |machine: &Machine, id| machine.containers()[&id].state;
-    assert_eq!(begin(&mut machine), Err(ErrorCode::Unavailable), "it is open");
+    assert_eq!(begin(&mut machine), Err(ErrorCode::Unavailable), "the source is still open");
     close(&mut machine, id);
     delete(&mut machine, 1, 1, 1);
-    assert_eq!(begin(&mut machine), Err(ErrorCode::Unavailable), "some replicas may still have what is deleted");
-    let first = begin_clean(&mut machine, 1).expect("none has, although the transaction waits for others");
+    assert_eq!(begin(&mut machine), Err(ErrorCode::Unavailable), "some replicas may still have the deleted block");
+    let first = begin_clean(&mut machine, 1).expect("all members applied the delete, although it is still in the log");
     go_on(&mut machine, first, packing::Step::GiveUp).unwrap();
     machine.run(Command::FinishDeletes { done: vec![(1, ids(&[1, 2]))] }).reply.unwrap();
 
     let first = begin(&mut machine).unwrap();
-    assert!(machine.containers()[&first].epoch > machine.containers()[&id].epoch, "newer than where they were");
-    assert_eq!(begin(&mut machine), Err(ErrorCode::Unavailable), "one at a time");
-    assert_eq!(go_on(&mut machine, first, packing::Step::Use), Err(ErrorCode::Unavailable), "it is not written");
+    assert!(machine.containers()[&first].epoch > machine.containers()[&id].epoch, "the epoch must exceed the source's");
+    assert_eq!(begin(&mut machine), Err(ErrorCode::Unavailable), "a packing is already in progress");
+    assert_eq!(
+        go_on(&mut machine, first, packing::Step::Use),
+        Err(ErrorCode::Unavailable),
+        "the target is not written"
+    );
     close(&mut machine, first);
-    assert_eq!(go_on(&mut machine, first, packing::Step::Use), Err(ErrorCode::Unavailable), "it closed too early");
+    assert_eq!(
+        go_on(&mut machine, first, packing::Step::Use),
+        Err(ErrorCode::Unavailable),
+        "the target closed before it was written"
+    );
     go_on(&mut machine, first, packing::Step::GiveUp).unwrap();
     assert_eq!((state(&machine, id), state(&machine, first)), (ContainerState::Closed, ContainerState::Deleting));
 
-    // It comes back before the others have closed, or after.
+    // A member restarts either before or after the container is closed.
     for (incarnation, is_closed) in [(1, false), (2, true)] {
         let unsynced = begin(&mut machine).unwrap();
         go_on(&mut machine, unsynced, packing::Step::Written).unwrap();
@@ -643,7 +657,7 @@ fn packed_blocks_are_read_somewhere_until_the_last_is_deleted() {
             close(&mut machine, unsynced);
         }
         let used = go_on(&mut machine, unsynced, packing::Step::Use);
-        assert_eq!(used, Err(ErrorCode::Unavailable), "a member may have lost what was written last");
+        assert_eq!(used, Err(ErrorCode::Unavailable), "a member may have lost the last writes");
         go_on(&mut machine, unsynced, packing::Step::GiveUp).unwrap();
     }
 
@@ -657,10 +671,10 @@ fn packed_blocks_are_read_somewhere_until_the_last_is_deleted() {
     assert_eq!((state(&machine, id), state(&machine, second)), (ContainerState::Deleted, ContainerState::Closed));
     delete(&mut machine, 3, 5, 2);
     let noted = tables::packing::deleted(&machine.store, id).unwrap();
-    assert_eq!(noted, (vec![Range { first: 2, count: 5 }], 3), "what was deleted while it was packed, and since");
-    assert!(deleted_block::get(&machine.store, 3).unwrap().is_none(), "no datanode has anything to do");
+    assert_eq!(noted, (vec![Range { first: 2, count: 5 }], 3), "deletes during and after packing are recorded");
+    assert!(deleted_block::get(&machine.store, 3).unwrap().is_none(), "deleting packed blocks needs no datanode");
 
-    // A member is silent while the others close, and comes back after.
+    // One member is offline while the others close their replicas, and restarts afterwards.
     let unsynced = begin(&mut machine).unwrap();
     go_on(&mut machine, unsynced, packing::Step::Written).unwrap();
     machine.run(Command::MarkClosed { containers: vec![(unsynced, ids(&[1, 2]))] }).reply.unwrap();
@@ -669,12 +683,12 @@ fn packed_blocks_are_read_somewhere_until_the_last_is_deleted() {
     assert_eq!(go_on(&mut machine, unsynced, packing::Step::Use), Err(ErrorCode::Unavailable));
     go_on(&mut machine, unsynced, packing::Step::GiveUp).unwrap();
 
-    // A delete that comes between the look and the beginning.
+    // A delete arrives after the packer has read the deleted ranges, but before the packing begins.
     let early = Command::BeginPacking { container: id, members: ids(&[3, 2, 1]), without: 2, clean_through: 0 };
     assert_eq!(machine.run(early).reply.map(drop).unwrap_err().code, ErrorCode::Unavailable);
 
     let third = begin(&mut machine).unwrap();
-    // The members of the one that is read from change meanwhile.
+    // The members of the source container change during the packing.
     for members in [[2, 1, 3], [1, 2, 3]] {
         let epoch = machine.containers()[&second].epoch;
         machine.run(Command::SetMembers { containers: vec![(second, epoch, ids(&members))] }).reply.unwrap();
@@ -684,9 +698,12 @@ fn packed_blocks_are_read_somewhere_until_the_last_is_deleted() {
     close(&mut machine, third);
     go_on(&mut machine, third, packing::Step::Use).unwrap();
     assert_eq!((state(&machine, second), state(&machine, third)), (ContainerState::Deleting, ContainerState::Closed));
-    assert!(machine.containers()[&third].epoch > machine.containers()[&second].epoch, "newer than where they were");
+    assert!(
+        machine.containers()[&third].epoch > machine.containers()[&second].epoch,
+        "the epoch must exceed the source's"
+    );
     let noted = tables::packing::deleted(&machine.store, id).unwrap();
-    assert_eq!(noted, (vec![Range { first: 7, count: 1 }], 4), "what it was written without is forgotten");
+    assert_eq!(noted, (vec![Range { first: 7, count: 1 }], 4), "deletes of the excluded blocks are dropped");
 
     delete(&mut machine, 5, 8, 3);
     machine.run(Command::DeleteEmptied { containers: vec![id] }).reply.unwrap();

@@ -1,7 +1,8 @@
-//! Registration of datanodes.
+//! Registration and operational states of datanodes.
 //!
-//! A restart ends the epoch of a datanode's open containers (it recovered their tails and takes no more appends), so another incarnation
-//! closes every open container that it is a member of, in the same batch. New ones are opened at the next allocation.
+//! After a restart, a datanode recovers the tails of its open containers and accepts no more appends to them.
+//! Registering a new incarnation therefore closes, in the same batch, every open container of which the datanode is a
+//! member. The next allocation opens new containers.
 
 use ozone_common::id::DatanodeId;
 use ozone_common::replication::Redundancy;
@@ -14,7 +15,7 @@ use crate::tables::node::{self, Node};
 use crate::tables::operation::{self, Operation};
 use crate::tables::packing::{self, Packing};
 
-/// Those that are no more what they were thought to be stay as they are.
+/// Changes the operational state of datanodes. Skips a datanode that is no longer in the expected state.
 pub(super) fn set_operation(view: &dyn Read, nodes: &[(DatanodeId, Operation, Operation)]) -> Result<Outcome> {
     let mut rows = Batch::new();
     for (id, from, to) in nodes {
@@ -25,13 +26,17 @@ pub(super) fn set_operation(view: &dyn Read, nodes: &[(DatanodeId, Operation, Op
     Ok(Outcome::done(rows, Reply::Empty))
 }
 
-/// What is packed is durable once each member has closed its replica. One that began anew before that may have lost some of it, also where the container was closed without it: it is packed again.
+/// Marks the packings whose target includes the restarted `node` as not written, so that they are redone.
+///
+/// Packed data is durable only after every member has closed its replica. A member that restarted before that may have
+/// lost some data, even if the container was closed without that member.
 fn give_up_unsynced(view: &dyn Read, node: DatanodeId, rows: &mut Batch) -> Result<()> {
     let mut packings = Vec::new();
     for container in container::in_phase(view, Phase::Resting, None)? {
         packings.extend(packing::get(view, container.id)?);
     }
-    // Those that were packed before rest no more, and there may be very many: they are looked for only while one is closing.
+    // Containers that are being repacked are not in that phase. Finding them takes a scan of all packings, which may be
+    // very many, so scan only while a packed container on this datanode is closing.
     let is_packed = |of: &Container| matches!(of.replication.redundancy, Redundancy::EcPacked(_)) && of.has(node);
     if container::in_phase(view, Phase::Closing, None)?.iter().any(is_packed) {
         packings = packing::all(view)?;

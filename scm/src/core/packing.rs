@@ -1,10 +1,11 @@
-//! Small blocks of erasure-coded buckets move into packed containers, and out of those that have become sparse.
+//! Moves the small blocks of erasure-coded buckets into packed containers, and repacks containers that became sparse.
 //!
 //! ```text
-//!  CLOSED, whole copies ── begin ─▶ another, OPEN for this alone ── written ─▶ CLOSING ─▶ CLOSED ── use ─▶ blocks are read there; the copies are DELETING
-//!                                     └── given up: DELETING
+//!  source CLOSED ── begin ─▶ target OPEN ── written ─▶ CLOSING ─▶ CLOSED ── activate ─▶ reads use the target;
+//!                              └── abort ─▶ target DELETING                              source DELETING
 //! ```
-//! Block ids stay. What is deleted meanwhile, or later, is noted: nothing in a packed container changes.
+//! Block IDs do not change. A packed container is immutable, so the SCM records the deletes that arrive during or after
+//! the packing instead.
 
 use ozone_common::id::{ContainerId, DatanodeId};
 use ozone_common::replication::{Redundancy, Replication};
@@ -18,18 +19,22 @@ use crate::tables::deleted_block;
 use crate::tables::packing::{self, Packing};
 use crate::tables::sequence::Sequence;
 
-/// LIMIT: delete transactions that are looked through for blocks of a container, of those that came since it was found to be clean; where there are more, it is looked at anew.
+/// LIMIT: maximum number of delete transactions to search for a container's blocks, counted from the last transaction
+/// that the packer checked. If there are more, the command is rejected and the packer checks again.
 const DELETIONS_MAX: usize = 1000;
 
-/// A command about a packing that is not (any more) as it was thought: it is looked at anew.
+/// Rejects a packing command that was planned for a state that no longer holds. The packer then plans again.
 fn moved_on(id: ContainerId) -> Outcome {
-    Outcome::refuse(Error::new(ErrorCode::Unavailable, format!("container {id} is not to be packed so now")))
+    Outcome::refuse(Error::new(
+        ErrorCode::Unavailable,
+        format!("cannot pack container {id} now: its state has changed"),
+    ))
 }
 
-/// A command about blocks names the container that they are packed into.
+/// Rejects a command that refers to blocks by the ID of their packed container instead of their original container.
 pub(super) fn wrong_id(id: ContainerId) -> Outcome {
     Outcome::refuse(Error::invalid(format!(
-        "container {id} is packed: its blocks go by the id of the one that handed them out"
+        "container {id} is a packed container; refer to its blocks by the ID of their original container"
     )))
 }
 
@@ -58,12 +63,15 @@ pub(super) fn begin(
         },
         Some(_) => return Ok(moved_on(id)),
     };
-    // One more was noted since: it would be neither left out nor counted.
+    // Another delete was recorded after the packer read the list. Its blocks would be neither left out nor counted.
     if before.is_some() && without != 0 && packing::deleted(view, id)?.1 != without {
         return Ok(moved_on(id));
     }
     let (Redundancy::EcSmall(scheme) | Redundancy::EcPacked(scheme)) = from.replication.redundancy else {
-        return Ok(Outcome::refuse(Error::invalid(format!("container {id} is {}; no small blocks", from.replication))));
+        return Ok(Outcome::refuse(Error::invalid(format!(
+            "cannot pack container {id}: its replication {} is not for small blocks",
+            from.replication
+        ))));
     };
     let mut different = nodes.clone();
     different.sort_unstable();
@@ -79,13 +87,13 @@ pub(super) fn begin(
         id: next,
         state: ContainerState::Open,
         replication: Replication { redundancy: Redundancy::EcPacked(scheme), ..from.replication },
-        // Whoever knows where the blocks were takes this for newer.
+        // A higher epoch makes the new location supersede any cached location of the source.
         epoch: from.epoch + 1,
         members: nodes,
         reserved_bytes: from.reserved_bytes,
         next_local: container.next_local,
         opened_ms: stamp.now_ms,
-        // It hands out no blocks.
+        // A packed container never allocates blocks.
         spent_ms: stamp.now_ms.max(1),
         reported: false,
         large_blocks: false,
@@ -103,7 +111,7 @@ pub(super) fn begin(
     Ok(Outcome::done(rows, Reply::Container(into, nodes)))
 }
 
-/// Whether blocks of a container may be about to be deleted in some of its replicas only, by a transaction after `after`.
+/// Returns whether a transaction after `after` may have deleted blocks from only some of the container's replicas.
 fn has_deletes(view: &dyn Read, id: ContainerId, after: u64) -> Result<bool> {
     for (number, deletion) in deleted_block::scan(view, after)?.enumerate() {
         if number == DELETIONS_MAX || deletion?.containers.iter().any(|(of, _)| *of == id) {
@@ -113,14 +121,14 @@ fn has_deletes(view: &dyn Read, id: ContainerId, after: u64) -> Result<bool> {
     Ok(false)
 }
 
-/// What a packing has come to.
+/// The next step of a packing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// All blocks are written: it is closed.
+    /// All blocks are written, so the target starts closing.
     Written,
-    /// It is CLOSED and whole: blocks are read there from now on.
+    /// The target is CLOSED and complete, so reads switch to it.
     Use,
-    /// It will not be whole.
+    /// The target cannot be completed and is deleted.
     GiveUp,
 }
 
@@ -143,7 +151,7 @@ pub(super) fn go_on(view: &dyn Read, stamp: Stamp, id: ContainerId, into: Contai
                 None => Some(container),
             };
             old.iter().for_each(|old| old.begin_to_delete(stamp.now_ms).put(&mut rows, Some(old)));
-            // Its members may have changed meanwhile, more than once.
+            // The source's members may have changed several times during the packing, and each change raised its epoch.
             if let Some(old) = old.filter(|old| old.epoch >= next.epoch) {
                 Container { epoch: old.epoch + 1, ..next.clone() }.put(&mut rows, Some(&next));
             }
@@ -157,7 +165,7 @@ pub(super) fn go_on(view: &dyn Read, stamp: Stamp, id: ContainerId, into: Contai
                     let deleted = packing::count(&packing::deleted(view, id)?.0);
                     Packing { next: None, is_written: false, without: 0, deleted, ..packing }.put(&mut rows);
                 }
-                // Deletes were carried out in the copies as well.
+                // The replicated source has applied the deletes itself, so their records are not needed.
                 None => packing::remove(&mut rows, id),
             }
         }
@@ -166,7 +174,7 @@ pub(super) fn go_on(view: &dyn Read, stamp: Stamp, id: ContainerId, into: Contai
     Ok(Outcome::done(rows, Reply::Empty).hint(super::Hint::Containers(vec![into])))
 }
 
-/// Removes containers that have no blocks left. Of packed ones the id that the blocks had is named.
+/// Starts deleting containers that have no blocks left. For packed blocks, `ids` contains the original container's ID.
 pub(super) fn delete_emptied(view: &dyn Read, stamp: Stamp, ids: &[ContainerId]) -> Result<Outcome> {
     let (mut rows, mut changed) = (Batch::new(), Vec::new());
     for id in ids {

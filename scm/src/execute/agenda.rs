@@ -1,12 +1,14 @@
-//! Which containers the replicator looks at in a turn, and what it knows of those that are not as they should be.
+//! The repair queue: selects the containers that the replication manager checks in each iteration, and remembers the
+//! containers that have a problem.
 //!
-//! A look takes microseconds, and there may be millions of containers. So a turn looks at
+//! A check takes microseconds, but there may be millions of containers. Each iteration therefore checks only:
 //!
-//! - those whose record or replicas changed,
-//! - those that were not as they should be at the last look, the fewest copies left first,
-//! - the next of all, round and round: for what no event tells of.
+//! - containers whose record or replicas have changed;
+//! - containers that had a problem at their last check, starting with the fewest spare replicas;
+//! - the next slice of a repeating full pass over all containers, which finds problems that raised no event.
 //!
-//! Where something changes on which all depend ([`Basis`]) the next round is made without a pause. A cluster of some thousand containers is looked at as a whole in every turn.
+//! When state that affects all containers changes ([`NodeStates`]), a new full pass runs without pauses. In a cluster
+//! with a few thousand containers, every iteration checks all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,95 +19,100 @@ use crate::plan::availability::Cause;
 use crate::plan::replication::Health;
 use crate::tables::operation::Operation;
 
-/// Containers looked at in a turn because their turn has come.
+/// Number of containers that a full pass normally advances in one iteration.
 const ROUND_STEP: usize = 10_000;
-/// LIMIT: containers looked at in a turn for the same reason.
+/// LIMIT: maximum number of containers that one iteration checks for the same reason.
 const LOOKS_MAX: usize = 50_000;
-/// Of those that wait for a copy at least so many are looked at in a turn, since some need other things than a copy,
+/// Minimum number of waiting containers of each priority to check per iteration, even if no replication task can start.
+/// Some containers need another kind of repair.
 const WAITING_MIN: usize = 1000;
-/// and so many for each copy that could begin: sources may be busy.
+/// Number of waiting containers to check for each replication task that could start, because sources may be busy.
 const WAITING_PER_COPY: usize = 4;
-/// LIMIT: copies that begin in a turn,
+/// LIMIT: maximum number of replication tasks to start in one iteration.
 const COPIES_MAX: usize = 5000;
-/// and while more has to be looked at, since something may be worse off than what is known by now.
+/// LIMIT: the same maximum while there is a backlog, because an unchecked container may need repair more urgently.
 const COPIES_IN_HASTE_MAX: usize = 500;
-/// LIMIT: containers that a report names.
+/// LIMIT: maximum number of unhealthy containers that a report lists.
 const NAMED_MAX: usize = 100;
-/// LIMIT: and of those that need a node that is to leave, for each.
+/// LIMIT: maximum number of blocking containers that a report lists for each datanode that is leaving service.
 const NEEDED_NAMED_MAX: usize = 1000;
 
-/// What the state of all containers depends on, besides their own records and replicas.
+/// The datanode state on which the health of every container depends, besides its own record and replicas.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(super) struct Basis {
-    /// Datanodes that told what they have, or are given up: they do not have what they did not tell of.
+    /// Datanodes that have reported their replicas or are considered lost. A replica that such a datanode has not
+    /// reported does not exist.
     pub answered: BTreeSet<DatanodeId>,
     pub operations: BTreeMap<DatanodeId, Operation>,
     /// Datanodes that are STALE or DEAD.
     pub stale: BTreeSet<DatanodeId>,
 }
 
-/// What to look at.
+/// The containers to check in one iteration.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Looks {
-    /// These,
+    /// Containers to check individually.
     pub ids: BTreeSet<ContainerId>,
-    /// and besides so many
+    /// Number of containers to check as part of the full pass.
     pub step: usize,
-    /// from after this id on.
+    /// The full pass continues after this container ID.
     pub after: u64,
-    /// So many copies may begin then.
+    /// Maximum number of replication tasks to start after the check.
     pub copies: usize,
 }
 
-/// A container that is not as it should be, or that a node must not leave yet.
+/// A container that is not healthy, or that blocks a datanode from leaving service.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Finding {
-    /// `None` if the finding is only about a datanode that is to leave.
+    /// `None` if the only problem is that the container blocks a datanode from leaving service.
     pub health: Option<Health>,
     pub cause: Option<Cause>,
     /// Whether the container is CLOSED.
     pub is_closed: bool,
-    /// Copies, or shards, that can be read.
+    /// Number of readable replicas or shards.
     pub sound: usize,
-    /// How many of them can be lost before the container is. Where that happened, or it is not CLOSED, more than any other's: nothing can be done now.
+    /// Number of replicas that can still be lost without losing data; lower values are repaired first. A container that
+    /// is already lost or not CLOSED gets a higher value than any other, because it cannot be repaired now.
     pub spare: usize,
-    /// Nodes that it needs although admins want them gone.
+    /// Datanodes that are leaving service, but that the container still needs.
     pub needs: Vec<DatanodeId>,
     pub bytes: u64,
 }
 
-/// Containers counted on the way round.
+/// Container counts of a full pass.
 #[derive(Clone, Copy, Default, Debug)]
 struct Counts {
     closed: u64,
     misplaced: u64,
 }
 
-/// See the module.
+/// Schedules container checks and stores their findings.
 #[derive(Default)]
 pub(super) struct Agenda {
     basis: Basis,
-    /// Not looked at since they changed.
+    /// Containers that have changed since their last check.
     changed: BTreeSet<ContainerId>,
     found: BTreeMap<ContainerId, (Finding, u64)>,
-    /// The same by [`Finding::spare`], then by the turn of the last look.
+    /// The containers in `findings`, ordered by [`Finding::spare`] and then by the iteration of their last check.
     waiting: BTreeSet<(usize, u64, ContainerId)>,
     turn: u64,
-    /// Where the round is.
+    /// The current full pass continues after this container ID.
     after: u64,
     this_round: Counts,
-    /// Once there was a whole one since `basis` changed.
+    /// `None` until a full pass has completed since `node_states` last changed.
     last_round: Option<Counts>,
 }
 
 impl Agenda {
-    /// What to look at in the next turn. Datanodes have `room` for so many more copies.
+    /// Returns the containers to check in the next iteration. The datanodes can accept `free_slots` more replication
+    /// tasks.
     pub fn next(&mut self, changed: BTreeSet<ContainerId>, basis: Basis, room: usize) -> Looks {
         self.turn += 1;
         self.changed.extend(changed);
         let mut step = if self.last_round.is_some() { ROUND_STEP } else { LOOKS_MAX };
         if basis != self.basis {
-            // More may change at once, as after a start: the long round waits for a turn without.
+            // More changes may follow immediately, as after startup, so use large steps only after an iteration without
+            // a change.
             (self.basis, self.after, step) = (basis, 0, ROUND_STEP);
             (self.this_round, self.last_round) = (Counts::default(), None);
         }
@@ -120,7 +127,8 @@ impl Agenda {
         let most = (copies * WAITING_PER_COPY).clamp(WAITING_MIN, LOOKS_MAX);
         let mut class = self.waiting.first().copied();
         while let Some((spare, ..)) = class {
-            // So many of each: some of which nothing can be copied must not keep others from it for ever.
+            // Take containers from every priority class, so that containers that cannot be repaired do not starve the
+            // rest.
             let of_class = self.waiting.range((spare, 0, FIRST)..(spare + 1, 0, FIRST));
             ids.extend(of_class.take(most).map(|(_, _, id)| *id));
             class = self.waiting.range((spare + 1, 0, FIRST)..).next().copied();
@@ -128,7 +136,7 @@ impl Agenda {
         Looks { ids, step, after: self.after, copies }
     }
 
-    /// Takes in what was found.
+    /// Replaces the stored findings of the checked containers, and advances the full pass.
     pub fn take_in(&mut self, looks: &Looks, survey: &mut Survey) {
         let end = survey.end.unwrap_or(u64::MAX);
         let passed = self.found.range(ContainerId::new(looks.after + 1).unwrap_or(FIRST)..);
@@ -150,22 +158,24 @@ impl Agenda {
         }
     }
 
-    /// Whether the next turn is due at once: a round is to be made without a pause, or more changed than a turn takes.
+    /// Returns whether the next iteration should run immediately, because a full pass must complete without pauses or
+    /// more containers changed than one iteration checks.
     pub fn is_in_haste(&self) -> bool {
         self.last_round.is_none() || !self.changed.is_empty()
     }
 
-    /// What admins want of nodes, as of the last look.
+    /// Returns the operational states of datanodes as of the last check.
     pub fn operations(&self) -> &BTreeMap<DatanodeId, Operation> {
         &self.basis.operations
     }
 
-    /// Whether a node that is to leave, or to be away, can go: all containers were looked at since that was said.
+    /// Returns whether a datanode can complete decommissioning or enter maintenance: every container has been checked
+    /// since the request, and none needs the datanode.
     pub fn can_go(&self, node: DatanodeId, report: &Report) -> bool {
         self.last_round.is_some() && !report.needed.contains_key(&node)
     }
 
-    /// How all containers are, each as of the last look at it.
+    /// Summarizes the health of all containers, each as of its last check.
     pub fn report(&self) -> Report {
         let mut report = Report { to_look_at: self.changed.len() as u64, ..Report::default() };
         let mut worst: Vec<(Health, usize, usize, ContainerId, Option<Cause>)> = Vec::new();
@@ -206,7 +216,7 @@ impl Agenda {
 
 const FIRST: ContainerId = match ContainerId::new(1) {
     Some(first) => first,
-    None => panic!("ids begin with 1"),
+    None => panic!("container IDs start at 1"),
 };
 
 #[cfg(test)]
@@ -219,7 +229,8 @@ mod tests {
         ContainerId::new(n).unwrap()
     }
 
-    /// A turn of a cluster in which `bad` containers have so many copies to spare; gives what was looked at.
+    /// Runs one iteration and returns the checked containers. `unhealthy` maps each under-replicated container to its
+    /// number of spare replicas, and `leaving` is the number of decommissioning datanodes.
     fn turn(agenda: &mut Agenda, bad: &BTreeMap<u64, usize>, changed: &[u64], operations: u8) -> BTreeSet<u64> {
         let away = (0..operations).map(|n| (DatanodeId::from_bytes([n; 16]), Operation::Decommissioning));
         let basis = Basis { operations: away.collect(), ..Basis::default() };
@@ -244,15 +255,15 @@ mod tests {
     #[test]
     fn what_no_event_told_of_is_found_on_the_way_round() {
         let (mut agenda, mut bad) = (Agenda::default(), BTreeMap::from([(24_000, 1)]));
-        assert_eq!(turn(&mut agenda, &bad, &[], 1).len(), ROUND_STEP, "more may change at once");
+        assert_eq!(turn(&mut agenda, &bad, &[], 1).len(), ROUND_STEP, "the first step after a change is small");
         assert!(agenda.is_in_haste() && count(&agenda, Health::UnderReplicated) == 0);
         turn(&mut agenda, &bad, &[], 1);
-        assert!(!agenda.is_in_haste(), "then all in one go");
+        assert!(!agenda.is_in_haste(), "the next iteration completes the pass");
         assert_eq!([Health::UnderReplicated, Health::Healthy].map(|h| count(&agenda, h)), [1, ALL - 1]);
 
         bad.insert(15_000, 0);
         bad.insert(23_000, 0);
-        assert!(turn(&mut agenda, &bad, &[23_000], 1).contains(&23_000), "it is told of");
+        assert!(turn(&mut agenda, &bad, &[23_000], 1).contains(&23_000), "a changed container is checked immediately");
         assert_eq!(count(&agenda, Health::UnderReplicated), 2);
         turn(&mut agenda, &bad, &[], 1);
         assert_eq!(count(&agenda, Health::UnderReplicated), 3);
@@ -281,7 +292,7 @@ mod tests {
         turn(&mut agenda, &bad, &[], 1);
         let mut left: BTreeSet<u64> = (1..=5000).collect();
         for _ in 0..5 {
-            // The round is elsewhere.
+            // Move the full pass to the end, so that it checks no containers.
             agenda.after = ALL;
             let seen = turn(&mut agenda, &bad, &[], 1);
             assert_eq!((seen.len(), seen.range(5001..).count()), (2 * WAITING_MIN, WAITING_MIN));

@@ -1,8 +1,10 @@
-//! Looks at containers whose record or replicas changed, and now and then at all unsettled ones: closes, tells datanodes to close, marks closed, and removes
-//! those that have nothing left.
-//! Also acts on nodes that fell silent.
+//! Drives containers through closing and deletion, and reacts to datanodes that miss heartbeats.
 //!
-//! Followers keep what they have seen up to date and do nothing else. Who begins to lead looks at everything: hints went to the leader before.
+//! The closer checks each container whose record or replicas changed, and periodically all active containers. It starts
+//! closing containers, sends close commands to datanodes, marks containers as closed, and deletes empty containers.
+//!
+//! A follower only keeps its observed state up to date. A new leader checks all active containers, because earlier
+//! hints went to the previous leader.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -27,16 +29,16 @@ use crate::plan::marks;
 use crate::scm::{Scm, storage};
 use crate::tables::container::{self, Container, ContainerState, Phase};
 
-/// How often all unsettled containers and all nodes are looked at, at most; health settings may ask for more.
+/// Maximum interval between reviews of all active containers and all datanodes. A short `stale_after` shortens it.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(5);
-/// Changes that come together are looked at together.
+/// Delay after a wakeup, so that changes that arrive together are handled in one batch.
 const GATHER: Duration = Duration::from_millis(50);
-/// A node is not told to close the same replica more often.
+/// Minimum interval between two commands to a datanode about the same replica.
 const TELL_AGAIN_AFTER: Duration = Duration::from_secs(10);
-/// LIMIT: containers in one command.
+/// LIMIT: maximum number of containers in one command.
 const BATCH_MAX: usize = 1000;
 
-/// Runs until shutdown. What fails is found again at the next review.
+/// Runs until shutdown. The next review retries any work that fails.
 pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
     let interval = REVIEW_INTERVAL.min(scm.config.stale_after.duration() / 3);
     let mut leadership = scm.leadership.changes();
@@ -45,7 +47,7 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
     loop {
         let review = tokio::select! {
             () = shutdown.cancelled() => return,
-            // Its sender lives as long as `closer`.
+            // This cannot fail, because the sender lives as long as `closer`.
             _ = leadership.changed() => true,
             () = closer.scm.wakeups.containers_changed.notified() => false,
             () = tokio::time::sleep_until(next_review) => true,
@@ -58,22 +60,22 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
             let changed = closer.scm.wakeups.take_containers();
             closer.look_at(changed).await
         };
-        // `NotLeader`: another member goes on with it.
+        // After `NotLeader`, the new leader continues the work.
         if let Err(error) = done
             && error.code != ErrorCode::NotLeader
         {
             static LIMIT: RateLimit = RateLimit::every_ms(10_000);
             if let Some(held_back) = LIMIT.pass() {
-                tracing::warn!(%error, held_back, "containers could not be looked after; tried again soon");
+                tracing::warn!(%error, held_back, "failed to close or delete containers; retrying");
             }
         }
     }
 }
 
-/// What a look found that has to be logged.
+/// The state changes that a check has planned and that must be proposed to the replicated log.
 #[derive(Default)]
 struct Found {
-    /// A member reported a block of these for the first time.
+    /// Containers for which a member reported a block for the first time.
     reported: Vec<ContainerId>,
     close: Vec<ContainerId>,
     closed: Vec<(ContainerId, Vec<DatanodeId>)>,
@@ -83,9 +85,10 @@ struct Found {
 
 struct Closer {
     scm: Arc<Scm>,
-    /// The term that `told` is about.
+    /// The term in which the commands in `sent` were sent.
     term: u64,
-    /// Whom we told to close or remove what, over which stream, and when. What an ended stream carried may be lost.
+    /// The stream and time of the last close or delete command for each replica. A command may be lost if its stream
+    /// has ended.
     told: HashMap<(ContainerId, DatanodeId), (u64, Duration)>,
 }
 
@@ -94,7 +97,7 @@ impl Closer {
         Self { scm, term: 0, told: HashMap::new() }
     }
 
-    /// Everything that time alone may have changed.
+    /// Checks everything that can change with time alone.
     async fn review(&mut self) -> Result<()> {
         let now = self.scm.env.clock.boot();
         self.told.retain(|_, (_, at)| now.saturating_sub(*at) < TELL_AGAIN_AFTER);
@@ -106,7 +109,8 @@ impl Closer {
         let Some(leading) = self.scm.leadership.now() else { return Ok(()) };
         if leading.term != self.term {
             (self.term, self.told) = (leading.term, HashMap::new());
-            // A settled container may have a replica that came back open; only a hint tells of those, and a follower drops hints.
+            // An inactive container may have a replica that came back open. Only a hint reveals such a replica, and
+            // this member dropped its hints while it was a follower.
             ids.extend(self.scm.seen.lock().replicas.not_closed());
         }
         self.drop_lost_members(leading, now).await?;
@@ -120,7 +124,7 @@ impl Closer {
         self.look_at(ids).await
     }
 
-    /// Of replicas that were lost with a disk only those of open containers matter.
+    /// Forgets replicas that were lost with a disk, except for members of open containers, which must still be closed.
     fn forget_settled(&self) -> Result<()> {
         let known = self.scm.seen.lock().replicas.cut_off().clone();
         let (store, mut settled) = (self.scm.log.store(), BTreeSet::new());
@@ -153,11 +157,12 @@ impl Closer {
             gauge.set(count as f64);
         }
         for (node, health) in worsened {
-            tracing::warn!(datanode = %node, %health, "datanode is silent");
+            tracing::warn!(datanode = %node, %health, "datanode has missed its heartbeats");
         }
     }
 
-    /// Containers not yet closed go on without members that are lost, or at least take no more blocks.
+    /// Removes lost members from containers that are not yet closed. If a member cannot be removed, the container still
+    /// stops allocating blocks.
     async fn drop_lost_members(&self, leading: Leading, now: Duration) -> Result<()> {
         let lost = self.scm.lost(leading, now)?;
         if lost.is_empty() {
@@ -204,7 +209,7 @@ impl Closer {
             self.scm.log.propose(None, Command::MarkClosed { containers: containers.to_vec() }).await?;
         }
         for containers in emptied.chunks(BATCH_MAX) {
-            tracing::info!(count = containers.len(), "containers without blocks are removed");
+            tracing::info!(count = containers.len(), "deleting empty containers");
             self.scm.log.propose(None, Command::DeleteEmptied { containers: containers.to_vec() }).await?;
         }
         for containers in gone.chunks(BATCH_MAX) {
@@ -213,11 +218,13 @@ impl Closer {
         Ok(())
     }
 
-    /// Plans each container. What datanodes have to do they are told at once; what has to be logged is given back.
+    /// Plans the next step of each container. Sends datanode commands immediately, and returns the state changes to
+    /// propose.
     fn plan(&mut self, leading: Leading, mut ids: BTreeSet<ContainerId>) -> Result<Found> {
         let cut_off = self.scm.seen.lock().replicas.cut_off().clone();
         ids.extend(cut_off.iter().map(|(id, _)| *id));
-        // Both take a look at all nodes, and most containers need neither.
+        // `lost` and `placement_cache` are filled lazily, because both scan all datanodes and most containers need
+        // neither.
         let (nobody, mut lost, mut full) = (BTreeSet::new(), None, HashMap::new());
         let mut found = Found::default();
         let (store, ids) = (self.scm.log.store(), ids.into_iter().collect::<Vec<_>>());
@@ -248,13 +255,13 @@ impl Closer {
                 found.reported.push(id);
             }
             let step = match is_open && container.members.iter().any(|member| cut_off.contains(&(id, *member))) {
-                true => Step::Close("a member lost its replica with a disk"),
+                true => Step::Close("a member lost its replica in a disk failure"),
                 false => self.next_step(&container, &replicas, lost, full_placement),
             };
             match step {
                 Step::Nothing => {}
                 Step::Close(reason) => {
-                    tracing::info!(container_id = %id, reason, "closing container");
+                    tracing::info!(container = %id, reason, "closing container");
                     self.scm.metrics.containers_closed.increment(1);
                     found.close.push(id);
                 }
@@ -298,19 +305,19 @@ impl Closer {
             return step;
         }
         let deleted: Vec<_> = self.scm.seen.lock().replicas.get(container.id).map(|(_, it)| it.deleted()).collect();
-        // If every id has a tombstone, no replica anywhere can hold a live block.
+        // If every block ID has a tombstone, no replica anywhere can hold a live block.
         let is_spent = deleted
             .iter()
             .any(|count| *count == container.next_local.checked_sub(1).filter(|ids| *ids > 0) && count.is_some());
         match step {
             _ if is_spent && !matches!(container.replication.redundancy, Redundancy::EcPacked(_)) => Step::Delete,
-            // Replicas that went back in time look empty too, and the real ones may still return.
+            // Replicas that were rolled back also look empty, and the up-to-date replicas may still return.
             Step::Delete if !deleted.iter().any(|count| marks::explains_emptiness(container, *count)) => Step::Nothing,
             step => step,
         }
     }
 
-    /// Nodes that have lost their replicas: those that are dead, and those without a disk that works.
+    /// Returns the datanodes that have lost their replicas, because they are dead or have no working disk.
     fn lost(&self, leading: Leading) -> Result<BTreeSet<DatanodeId>> {
         let mut lost = self.scm.lost(leading, self.scm.env.clock.boot())?;
         let without_disks = |(_, node): &(DatanodeId, &SeenNode)| {
@@ -339,7 +346,8 @@ impl Closer {
         seen.replicas.get(id).map(replica).collect()
     }
 
-    /// Tells nodes to close their replica, or to remove it; not again soon.
+    /// Sends a close or delete command to `nodes`, skipping each datanode that was recently sent one on its current
+    /// stream.
     fn tell(&mut self, term: u64, id: ContainerId, nodes: Vec<DatanodeId>, command: &node_command::Command) {
         let now = self.scm.env.clock.boot();
         for node in nodes {
@@ -354,12 +362,13 @@ impl Closer {
         }
     }
 
-    /// A replica without a record is left alone: it may be all that is left of something. People are told.
+    /// Warns about a replica whose container has no record. The replica is kept, because it may be the last copy of its
+    /// data.
     fn unknown(&self, id: ContainerId) {
         self.scm.metrics.unknown_replicas.increment(1);
         static LIMIT: RateLimit = RateLimit::every_ms(60_000);
         if let Some(held_back) = LIMIT.pass() {
-            tracing::warn!(container_id = %id, held_back, "a datanode holds a replica of a container without a record");
+            tracing::warn!(container = %id, held_back, "a datanode reported a replica of an unknown container; keeping it");
         }
     }
 }

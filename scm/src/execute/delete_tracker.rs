@@ -1,70 +1,75 @@
-//! Who was sent which delete transaction and who answered: pure bookkeeping, rebuilt by every leader.
+//! Tracks which datanodes were sent each delete transaction and which have acknowledged it. This is in-memory
+//! bookkeeping that every leader rebuilds.
 //!
-//! Each node has a cursor into the deletion log; transactions go out in order, a bounded number unanswered. One not answered in time is sent
-//! again, for ever. Answers are collected here and a transaction leaves the log in one step once all members answered. Answers may be
-//! forgotten (a bound, another leader): the nodes are then asked again and answer again.
+//! Each datanode has a cursor into the deletion log. Transactions are sent in order, and only a bounded number may be
+//! unacknowledged. A transaction that times out is resent indefinitely. The tracker collects the acknowledgments, and a
+//! transaction is removed from the log in one step once all members have acknowledged it. Acknowledgments are lost if
+//! the tracker reaches its limit or the leader changes. The transaction is then resent and acknowledged again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ozone_common::id::DatanodeId;
 
-/// LIMIT: transactions on their way to one node.
+/// LIMIT: maximum number of unacknowledged transactions per datanode.
 pub const IN_FLIGHT_MAX: usize = 256;
-/// LIMIT: transactions of which some members' answers are remembered.
+/// LIMIT: maximum number of transactions whose acknowledgments are kept in memory.
 const ANSWERS_MAX: usize = 100_000;
-/// After how long without an answer a transaction is sent again.
+/// Timeout after which an unacknowledged transaction is resent.
 pub const RETRY_AFTER: Duration = Duration::from_secs(30);
 
-/// Tells which containers of a transaction a node was told of, without keeping them: it may get another of them later, and then has to be told again.
+/// A hash of the containers of a transaction that a datanode was sent. If the datanode later becomes a member of
+/// another container in the transaction, the hash changes and the transaction must be resent.
 pub type Share = u64;
 
 #[derive(Debug, Default)]
 struct Node {
     stream: u64,
-    /// Everything up to here was looked at.
+    /// All transactions up to this one have been sent or skipped.
     cursor: u64,
-    /// Sent and not answered, with the time of sending, and of what containers blocks were to be deleted.
+    /// Unacknowledged transactions, each with its send time and the fingerprint of the containers that were sent.
     in_flight: BTreeMap<u64, (Duration, Share)>,
-    /// Behind the cursor, to be sent again.
+    /// Transactions at or before the cursor that must be resent.
     again: BTreeSet<u64>,
 }
 
-/// See the module.
+/// The delivery state of delete transactions, for all datanodes.
 #[derive(Debug, Default)]
 pub struct DeleteTracker {
-    /// Of whose commands all this is.
+    /// The term in which the tracked transactions were sent.
     term: u64,
     nodes: BTreeMap<DatanodeId, Node>,
     answers: BTreeMap<u64, BTreeMap<DatanodeId, Share>>,
-    /// Who was sent a transaction and did not answer.
+    /// For each transaction, the datanodes that were sent it and have not acknowledged it.
     awaited: BTreeMap<u64, BTreeSet<DatanodeId>>,
-    /// Answered by all who were sent them, since they were last looked at.
+    /// Transactions that all recipients have acknowledged since the last [`Self::take_newly_acked`].
     fresh: BTreeSet<u64>,
-    /// Where [`Self::partly_answered`] goes on.
+    /// [`Self::partly_acked`] continues after this transaction.
     reviewed: u64,
 }
 
-/// What to look at for a node.
+/// The transactions that can be sent to a datanode now.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Turn {
-    /// Transactions to send again.
+    /// Transactions to resend.
     pub again: Vec<u64>,
-    /// Where to read on in the log.
+    /// New transactions are read from the log after this one.
     pub cursor: u64,
-    /// How many may be sent in all.
+    /// Maximum number of transactions to send, including the resent ones.
     pub room: usize,
 }
 
 impl DeleteTracker {
-    /// Begins anew where `term` is another than before: what was sent meanwhile, and answered, another member knows.
+    /// Resets the tracker if the term has changed, because another leader may have sent transactions and received
+    /// acknowledgments in between.
     pub fn lead(&mut self, term: u64) {
         if self.term != term {
             *self = Self { term, ..Self::default() };
         }
     }
 
-    /// Begins a turn of a node. A new stream begins from the front of the log: nothing is known of what the old one carried.
+    /// Returns the transactions that can be sent to a datanode now. A new stream restarts at the front of the log,
+    /// because commands on the old stream may have been lost.
     pub fn begin(&mut self, id: DatanodeId, stream: u64, now: Duration) -> Turn {
         let node = self.nodes.entry(id).or_default();
         if node.stream != stream {
@@ -80,7 +85,7 @@ impl DeleteTracker {
         Turn { again: node.again.iter().take(room).copied().collect(), cursor: node.cursor, room }
     }
 
-    /// The node was sent `transaction`.
+    /// Records that `transaction` was sent to the datanode.
     pub fn sent(&mut self, id: DatanodeId, transaction: u64, share: Share, now: Duration) {
         if let Some(node) = self.nodes.get_mut(&id) {
             node.again.remove(&transaction);
@@ -90,19 +95,19 @@ impl DeleteTracker {
         }
     }
 
-    /// The node has nothing to do for `transaction`.
+    /// Records that the datanode has nothing to delete for `transaction`.
     pub fn skipped(&mut self, id: DatanodeId, transaction: u64) {
         if let Some(node) = self.nodes.get_mut(&id) {
             node.again.remove(&transaction);
             node.cursor = node.cursor.max(transaction);
         }
-        // It was sent that when there was something to do.
+        // The datanode may have been sent the transaction earlier, while it was still a member.
         if self.awaited.get(&transaction).is_some_and(|nodes| nodes.contains(&id)) {
             self.await_no_more(id, transaction);
         }
     }
 
-    /// A node answered durably.
+    /// Records that the datanode has applied `transaction` durably.
     pub fn answered(&mut self, id: DatanodeId, transaction: u64) {
         let mut sent = None;
         if let Some(node) = self.nodes.get_mut(&id) {
@@ -118,7 +123,8 @@ impl DeleteTracker {
         }
     }
 
-    /// The transaction is looked at once no other is awaited either: a look costs a read of each of its containers.
+    /// Stops waiting for a datanode's acknowledgment. The transaction is queued for a check only when no other datanode
+    /// is awaited, because a check reads each of its containers.
     fn await_no_more(&mut self, id: DatanodeId, transaction: u64) {
         let waits_for_others = self.awaited.get_mut(&transaction).is_some_and(|nodes| {
             nodes.remove(&id);
@@ -130,12 +136,13 @@ impl DeleteTracker {
         }
     }
 
-    /// Transactions answered by all who were sent them, since the last call.
+    /// Returns the transactions that all recipients have acknowledged since the last call.
     pub fn take_fresh(&mut self) -> BTreeSet<u64> {
         std::mem::take(&mut self.fresh)
     }
 
-    /// Some member's answer is missing: it is asked (again), unless it is on its way or still ahead of the node's cursor.
+    /// Schedules `transaction` for a member whose acknowledgment is missing, unless the transaction is in flight or
+    /// still ahead of the datanode's cursor.
     pub fn ask_again(&mut self, id: DatanodeId, transaction: u64) {
         if let Some(node) = self.nodes.get_mut(&id)
             && transaction <= node.cursor
@@ -146,12 +153,13 @@ impl DeleteTracker {
         }
     }
 
-    /// Who answered `transaction` so far.
+    /// Returns the datanodes that have acknowledged `transaction` so far.
     pub fn answers(&self, transaction: u64) -> Vec<DatanodeId> {
         self.answers.get(&transaction).map(|nodes| nodes.keys().copied().collect()).unwrap_or_default()
     }
 
-    /// What a node is to delete by now: an answer to anything else counts no more.
+    /// Discards a datanode's acknowledgment if it was for other containers than the current ones, which `fingerprint`
+    /// identifies.
     pub fn expect(&mut self, id: DatanodeId, transaction: u64, share: Share) {
         if let Some(nodes) = self.answers.get_mut(&transaction)
             && nodes.get(&id).is_some_and(|answered| *answered != share)
@@ -160,20 +168,21 @@ impl DeleteTracker {
         }
     }
 
-    /// The next transactions with some answers, round and round: those that wait for ever hold up no others.
+    /// Returns the next `limit` transactions that have acknowledgments. Calls cycle through all of them, so that stuck
+    /// transactions do not block the others.
     pub fn partly_answered(&mut self, most: usize) -> Vec<u64> {
         let next: Vec<u64> = self.answers.range(self.reviewed + 1..).take(most).map(|(t, _)| *t).collect();
         self.reviewed = next.get(most - 1).copied().unwrap_or(0);
         next
     }
 
-    /// A transaction left the log.
+    /// Forgets a transaction that was removed from the log.
     pub fn finished(&mut self, transaction: u64) {
         self.answers.remove(&transaction);
         self.awaited.remove(&transaction);
     }
 
-    /// Sent and not answered, over all nodes.
+    /// Returns the number of unacknowledged transactions, summed over all datanodes.
     pub fn in_flight(&self) -> usize {
         self.nodes.values().map(|node| node.in_flight.len()).sum()
     }
@@ -206,7 +215,7 @@ mod tests {
         tracker.sent(id(1), 1, 1, at(30));
         assert_eq!(tracker.begin(id(1), 1, at(31)).again, [3]);
         assert_eq!(tracker.begin(id(1), 2, at(32)), Turn { again: vec![], cursor: 0, room: IN_FLIGHT_MAX });
-        assert_eq!(tracker.answers(2), [id(1)], "answers outlive streams");
+        assert_eq!(tracker.answers(2), [id(1)], "acknowledgments outlive streams");
     }
 
     #[test]
@@ -220,9 +229,9 @@ mod tests {
         tracker.answered(id(2), 7);
         assert!(tracker.take_fresh().is_empty());
         tracker.skipped(id(3), 7);
-        assert_eq!(tracker.take_fresh(), BTreeSet::from([7]), "the third is no member any more");
+        assert_eq!(tracker.take_fresh(), BTreeSet::from([7]), "datanode 3 is no longer a member");
         tracker.skipped(id(3), 8);
-        assert!(tracker.take_fresh().is_empty(), "never sent");
+        assert!(tracker.take_fresh().is_empty(), "transaction 8 was never sent");
     }
 
     #[test]
@@ -230,10 +239,10 @@ mod tests {
         let mut tracker = DeleteTracker::default();
         tracker.begin(id(1), 1, at(0));
         tracker.ask_again(id(1), 5);
-        assert!(tracker.begin(id(1), 1, at(0)).again.is_empty(), "still ahead of its cursor");
+        assert!(tracker.begin(id(1), 1, at(0)).again.is_empty(), "the transaction is ahead of the cursor");
         tracker.sent(id(1), 5, 1, at(0));
         tracker.ask_again(id(1), 5);
-        assert!(tracker.begin(id(1), 1, at(0)).again.is_empty(), "on its way");
+        assert!(tracker.begin(id(1), 1, at(0)).again.is_empty(), "the transaction is in flight");
         tracker.answered(id(1), 5);
         tracker.finished(5);
         tracker.ask_again(id(1), 5);
@@ -248,7 +257,7 @@ mod tests {
         tracker.answered(id(1), 7);
         tracker.expect(id(1), 7, 1);
         assert_eq!(tracker.answers(7), [id(1)]);
-        // It has another of the containers by now.
+        // The datanode has since become a member of another container in the transaction.
         tracker.expect(id(1), 7, 2);
         assert!(tracker.answers(7).is_empty());
         tracker.ask_again(id(1), 7);
@@ -269,7 +278,7 @@ mod tests {
         }
         let first = tracker.partly_answered(ANSWERS_MAX - 1);
         assert_eq!((first.len(), first[0]), (ANSWERS_MAX - 1, 11));
-        assert_eq!(tracker.partly_answered(2), [ANSWERS_MAX as u64 + 10], "then the others");
-        assert_eq!(tracker.partly_answered(2), [11, 12], "and round again");
+        assert_eq!(tracker.partly_answered(2), [ANSWERS_MAX as u64 + 10], "the next call returns the rest");
+        assert_eq!(tracker.partly_answered(2), [11, 12], "the cursor then wraps around");
     }
 }

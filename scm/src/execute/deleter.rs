@@ -1,5 +1,7 @@
-//! Sends delete transactions to the members of their containers until all answered. The leader does; a new one begins from the front of the log, since
-//! answers are kept in the memory of who asked.
+//! Sends delete transactions to the members of their containers until all members have acknowledged them.
+//!
+//! Only the leader sends. A new leader starts at the front of the deletion log, because acknowledgments are kept only
+//! in the leader's memory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,15 +22,15 @@ use crate::scm::{Scm, storage};
 use crate::tables::container::{self, ContainerState};
 use crate::tables::deleted_block::{self, Deletion};
 
-/// How often unanswered transactions are looked at without another reason.
+/// Interval between periodic reviews of unacknowledged transactions.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(10);
-/// Answers that come together are looked at together.
+/// Delay after a wakeup, so that acknowledgments that arrive together are handled in one batch.
 const GATHER: Duration = Duration::from_millis(50);
-/// LIMIT: rows of the log read in one turn for nodes that are equally far.
+/// LIMIT: maximum number of log rows to read per iteration for datanodes that share a cursor.
 const SCAN_MAX: usize = 4096;
-/// LIMIT: transactions in one command, and looked at in one review.
+/// LIMIT: maximum number of transactions in one command, and in one review.
 const BATCH_MAX: usize = 1000;
-/// Transactions at the front of the log that every review looks at, whether anybody answered or not.
+/// Number of transactions at the front of the log that every review checks, even if they have no acknowledgments.
 const OLDEST: usize = 100;
 
 /// Runs until shutdown.
@@ -38,7 +40,7 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
     loop {
         let review = tokio::select! {
             () = shutdown.cancelled() => return,
-            // Its sender lives as long as `scm`.
+            // This cannot fail, because the sender lives as long as `scm`.
             _ = leadership.changed() => true,
             () = scm.wakeups.deletes_changed.notified() => false,
             () = tokio::time::sleep_until(next_review) => true,
@@ -48,19 +50,19 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
         } else {
             tokio::time::sleep(GATHER).await;
         }
-        // `NotLeader`: another member goes on with it.
+        // After `NotLeader`, the new leader continues the work.
         if let Err(error) = turn(&scm, review).await
             && error.code != ErrorCode::NotLeader
         {
             static LIMIT: RateLimit = RateLimit::every_ms(10_000);
             if let Some(held_back) = LIMIT.pass() {
-                tracing::warn!(%error, held_back, "delete transactions could not be looked after; tried again soon");
+                tracing::warn!(%error, held_back, "failed to process delete transactions; retrying");
             }
         }
     }
 }
 
-/// One look at everything: answers first, which make room, then what can be sent.
+/// Runs one iteration: processes acknowledgments first, because they free capacity, and then sends transactions.
 pub(crate) async fn turn(scm: &Scm, review: bool) -> Result<()> {
     let Some(Leading { term, .. }) = scm.leadership.now() else {
         scm.metrics.deletes_in_flight.set(0.0);
@@ -69,9 +71,10 @@ pub(crate) async fn turn(scm: &Scm, review: bool) -> Result<()> {
     scm.deletes.lock().lead(term);
     let mut looked_at = scm.deletes.lock().take_fresh();
     if review {
-        // A member may have been dropped since: then nobody else's answer will come.
+        // The last awaited member may have been dropped, in which case no further acknowledgment triggers a check.
         looked_at.extend(scm.deletes.lock().partly_answered(BATCH_MAX));
-        // Or all were, before any answered, and those that have the containers now were passed over. What is stuck is the oldest after a while.
+        // All members may have been replaced before any acknowledged, after the new members had skipped the
+        // transaction. A stuck transaction eventually becomes the oldest, so check the front of the log too.
         let store = scm.log.store();
         let oldest = deleted_block::scan(&*store, 0).map_err(storage)?.take(OLDEST);
         for deletion in oldest {
@@ -121,14 +124,14 @@ fn check_answers(scm: &Scm, transaction: u64, done: &mut Done) -> Result<()> {
     Ok(())
 }
 
-/// What a transaction has each member delete that is `wanted`.
+/// The blocks that a transaction deletes, grouped by member datanode.
 type Parts = BTreeMap<DatanodeId, Vec<ContainerBlocks>>;
 
 fn parts(store: &dyn Read, deletion: &Deletion, wanted: impl Fn(&DatanodeId) -> bool) -> Result<Parts> {
     let mut parts = Parts::new();
     let ids: Vec<ContainerId> = deletion.containers.iter().map(|(id, _)| *id).collect();
     for (found, (id, ranges)) in container::each(store, &ids).zip(&deletion.containers) {
-        // Of one that goes all blocks go with it.
+        // Skip containers that are being deleted, because their blocks are deleted with them.
         let (_, Some(container)) = found.map_err(storage)? else { continue };
         if container.state >= ContainerState::Deleting {
             continue;
@@ -142,7 +145,8 @@ fn parts(store: &dyn Read, deletion: &Deletion, wanted: impl Fn(&DatanodeId) -> 
     Ok(parts)
 }
 
-/// Sends again what a node did not answer; gives where it goes on in the log, and how many transactions it can be sent.
+/// Resends the transactions that a datanode has not acknowledged. Returns the datanode's cursor and the number of
+/// further transactions that it can be sent.
 fn send_again(scm: &Scm, term: u64, node: DatanodeId, stream: u64) -> Result<(u64, usize)> {
     let store = &*scm.log.store();
     let Turn { again, cursor, mut room } = scm.deletes.lock().begin(node, stream, scm.env.clock.boot());
@@ -161,12 +165,13 @@ fn send_again(scm: &Scm, term: u64, node: DatanodeId, stream: u64) -> Result<(u6
     Ok((cursor, room))
 }
 
-/// Sends what follows `cursor` in the log to nodes that are all that far, each with its room: so a transaction is read once, however many nodes there are.
+/// Sends the transactions after `cursor` to `nodes`, which maps each datanode at that cursor to its capacity. Each
+/// transaction is read once, regardless of the number of datanodes.
 fn send_next(scm: &Scm, term: u64, cursor: u64, mut nodes: BTreeMap<DatanodeId, usize>, done: &mut Done) -> Result<()> {
     let store = &*scm.log.store();
     for (read, deletion) in deleted_block::scan(store, cursor).map_err(storage)?.enumerate() {
         if read == SCAN_MAX {
-            // The rest in another turn, after others had theirs.
+            // Continue in the next iteration, so that other datanodes are served first.
             scm.wakeups.deletes_changed.notify_one();
             break;
         }
@@ -182,7 +187,7 @@ fn send_next(scm: &Scm, term: u64, cursor: u64, mut nodes: BTreeMap<DatanodeId, 
                 scm.deletes.lock().skipped(*node, transaction);
                 return true;
             };
-            // Where its queue is full it goes on from here.
+            // If the datanode's queue is full, its cursor stays here for the next iteration.
             let is_sent = send(scm, term, *node, transaction, part);
             *room -= usize::from(is_sent);
             is_sent && *room > 0
@@ -194,7 +199,8 @@ fn send_next(scm: &Scm, term: u64, cursor: u64, mut nodes: BTreeMap<DatanodeId, 
     Ok(())
 }
 
-/// Who answered all that it has to delete by now. One that got another of the containers since has to delete there as well: its copy may be of before.
+/// Returns the datanodes whose acknowledgment covers everything that they must currently delete. A datanode that has
+/// since received another of the containers must delete there too, because that replica may predate the delete.
 fn answers(scm: &Scm, store: &dyn Read, deletion: &Deletion) -> Result<Vec<DatanodeId>> {
     let answered = scm.deletes.lock().answers(deletion.transaction);
     if answered.is_empty() {
@@ -206,13 +212,13 @@ fn answers(scm: &Scm, store: &dyn Read, deletion: &Deletion) -> Result<Vec<Datan
     Ok(scm.deletes.lock().answers(deletion.transaction))
 }
 
-/// See [`Share`].
+/// Hashes the IDs of the containers that a datanode is sent.
 fn share(part: &[ContainerBlocks]) -> Share {
-    // Ids are distinct and in one order: those of others give the same only by chance.
+    // The IDs are distinct and always in the same order, so different sets collide only by chance.
     part.iter().fold(1, |share: Share, blocks| share.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(blocks.container))
 }
 
-/// False where its queue is full.
+/// Sends a transaction to a datanode. Returns false if the datanode's queue is full.
 fn send(scm: &Scm, term: u64, node: DatanodeId, transaction: u64, containers: Vec<ContainerBlocks>) -> bool {
     let share = share(&containers);
     let command = node_command::Command::DeleteBlocks(DeleteBlocks { transaction, containers });

@@ -1,4 +1,4 @@
-//! What datanodes were asked to copy and to remove, until it shows in their reports.
+//! Tracks the replication and removal commands sent to datanodes until their results appear in the datanodes' reports.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -11,34 +11,36 @@ use crate::observe::nodes::Nodes;
 use crate::observe::replica_map::ReplicaMap;
 use crate::plan::replication::Missing;
 
-/// What was asked and shows nowhere is asked again after so long.
+/// Timeout after which a replication task that appears in no report counts as failed and may be retried.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(10);
-/// A datanode begins no removal later than this after it was asked for, by its own clock.
+/// TTL of a removal command. A datanode does not start the removal after this time, measured by its own clock.
 pub(super) const REMOVAL_LIFE_MS: u64 = 30_000;
-/// A replica that is to go counts for nothing for so long. Then either it is no longer reported, or it stays.
+/// Time during which a replica with a pending removal does not count. Afterwards the replica is either no longer
+/// reported, or it stays.
 const REMOVED_WITHIN: Duration = Duration::from_millis(REMOVAL_LIFE_MS + CLOCK_SKEW_MS);
-/// After so many failures in a row the pauses, each twice as long as the one before, grow no more: 10 minutes.
+/// Number of consecutive failures after which the exponential backoff stops growing, at about 10 minutes.
 const FAILURES_MAX: u32 = 6;
-/// LIMIT: copies on their way to or from one node, and their bytes: one more begins below both.
+/// LIMIT: maximum number and total bytes of replication tasks to or from one datanode. A new task starts only if the
+/// datanode is below both limits.
 const COPIES_MAX: u32 = 32;
 const BYTES_MAX: u64 = 8 << 30;
 
-/// What a datanode was asked for.
+/// An operation that a datanode was asked to perform on a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Ask {
-    /// A replica of so many bytes. Where a former leader asked, neither source nor shard is known.
+    /// Create a replica of `bytes` bytes. The source and shard are unknown if a previous leader sent the command.
     Copy {
         from: Option<DatanodeId>,
         shard: Option<u32>,
         bytes: u64,
-        /// One that lacks what is lost will do.
+        /// Whether a replica that lacks the lost blocks is acceptable.
         partial: bool,
     },
-    /// To remove its replica.
+    /// Remove the replica.
     Remove,
 }
 
-/// Copies that a node makes, or gives.
+/// The replication tasks for which a datanode is the target, or for which it is the source.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub(super) struct Load {
     bytes: u64,
@@ -50,7 +52,7 @@ impl Load {
         self.copies >= COPIES_MAX || self.bytes >= BYTES_MAX
     }
 
-    /// How many more copies can begin, unless they are too large.
+    /// Returns how many more tasks can start, assuming that they stay below the byte limit.
     pub fn room(self) -> usize {
         if self.is_full() { 0 } else { (COPIES_MAX - self.copies) as usize }
     }
@@ -60,23 +62,23 @@ impl Load {
     }
 }
 
-/// See the module.
+/// The pending replica operations, and the load that they put on datanodes and racks.
 #[derive(Default)]
 pub(super) struct InFlight {
-    /// With the boot time at which it was asked.
+    /// Pending operations, each with the time at which it was sent, on the boot clock.
     asks: BTreeMap<(ContainerId, DatanodeId), (Ask, Duration)>,
     to: HashMap<DatanodeId, Load>,
     from: HashMap<DatanodeId, Load>,
-    /// By datanode.
+    /// The rack of each datanode.
     racks: HashMap<DatanodeId, u32>,
-    /// Copies between a rack and the others.
+    /// Number of replication tasks that enter or leave each rack.
     uplinks: HashMap<u32, usize>,
-    /// Containers of which copies were asked for in vain: how often in a row, and until when no other is.
+    /// Containers whose replication failed, each with the number of consecutive failures and the end of its backoff.
     failed: BTreeMap<ContainerId, (u32, Duration)>,
 }
 
 impl InFlight {
-    /// Takes in what is reported by now.
+    /// Updates the pending operations and the loads from the latest reports.
     pub fn refresh(&mut self, nodes: &Nodes, replicas: &ReplicaMap, now: Duration) {
         let replica = |id: ContainerId, node| replicas.get(id).find(|(holder, _)| *holder == node);
         let copies = |id, node| nodes.get(node).is_some_and(|node| node.copying.contains(&id));
@@ -86,7 +88,7 @@ impl InFlight {
             let is_done = match ask {
                 Ask::Copy { partial, shard, .. } => {
                     replica(*id, *node).is_some_and(|(_, replica)| match replica.state() {
-                        // Another shard that was there makes way.
+                        // A different shard on this datanode does not complete the task, because it will be replaced.
                         ReplicaState::Closed => shard.is_none_or(|it| it == 0 || [0, it].contains(&replica.place())),
                         state => *partial && state == ReplicaState::Unhealthy,
                     })
@@ -97,7 +99,7 @@ impl InFlight {
             let goes_on = !is_done && (now.saturating_sub(*at) < patience || copies(*id, *node));
             match ask {
                 Ask::Copy { .. } if is_done => drop(failed.remove(id)),
-                // A copy that fails each time must not take all the bandwidth.
+                // Back off, so that a task that always fails does not use up the bandwidth.
                 Ask::Copy { .. } if !goes_on => {
                     let (count, until) = failed.entry(*id).or_default();
                     *until = now + ASK_AGAIN_AFTER * (2_u32.pow((*count).min(FAILURES_MAX)) - 1);
@@ -107,11 +109,11 @@ impl InFlight {
             }
             goes_on
         });
-        // A former leader asked for these.
+        // Adopt the tasks that a previous leader started.
         for (node, known) in nodes.iter() {
             for id in &known.copying {
                 let closed = replicas.get(*id).filter(|(_, replica)| replica.state() == ReplicaState::Closed);
-                // Where there is nothing to copy, the node fills the container with small blocks.
+                // If there is no closed replica to copy, the datanode is packing small blocks into the container.
                 if let Some(bytes) = closed.map(|(_, replica)| replica.used).max() {
                     let ask = Ask::Copy { from: None, shard: None, bytes, partial: true };
                     self.asks.entry((*id, node)).or_insert((ask, now));
@@ -134,41 +136,42 @@ impl InFlight {
         }
     }
 
-    /// The racks of two datanodes, where these are two.
+    /// Returns the racks of two datanodes if the racks differ.
     fn between(&self, from: DatanodeId, to: DatanodeId) -> Option<[u32; 2]> {
         let racks = [*self.racks.get(&from)?, *self.racks.get(&to)?];
         (racks[0] != racks[1]).then_some(racks)
     }
 
-    /// How many copies would be on their way through the busier of the uplinks that one would take, with it; 0 within a rack.
+    /// Returns the number of tasks on the busier of the two rack uplinks that a new task would use, including the new
+    /// task. Returns 0 within a rack.
     pub fn uplink(&self, from: DatanodeId, to: DatanodeId) -> usize {
         let copies = |rack: u32| self.uplinks.get(&rack).copied().unwrap_or(0);
         self.between(from, to).map_or(0, |[one, other]| 1 + copies(one).max(copies(other)))
     }
 
-    /// A datanode was asked.
+    /// Records an operation that was sent to a datanode.
     pub fn add(&mut self, id: ContainerId, node: DatanodeId, ask: Ask, now: Duration) {
         self.asks.insert((id, node), (ask, now));
         self.count(node, ask);
     }
 
-    /// Whether a datanode has something to do with a container.
+    /// Returns whether a datanode has a pending operation on a container.
     pub fn has(&self, id: ContainerId, node: DatanodeId) -> bool {
         self.asks.contains_key(&(id, node))
     }
 
-    /// Who has something to do with a container, and what.
+    /// Returns the pending operations on a container, each with its datanode.
     fn of(&self, id: ContainerId) -> impl Iterator<Item = (DatanodeId, Ask)> {
         let asks = self.asks.range((id, DatanodeId::from_bytes([0; 16]))..).take_while(move |((of, _), _)| *of == id);
         asks.map(|((_, node), (ask, _))| (*node, *ask))
     }
 
-    /// Who makes a replica of a container.
+    /// Returns the datanodes that are creating a replica of a container.
     pub fn makers(&self, id: ContainerId) -> impl Iterator<Item = DatanodeId> {
         self.of(id).filter(|(_, ask)| *ask != Ask::Remove).map(|(node, _)| node)
     }
 
-    /// Replicas that are being removed, or make way for another shard.
+    /// Returns the replicas that are being removed, or replaced by another shard.
     pub fn removals(&self) -> BTreeSet<(ContainerId, DatanodeId)> {
         let goes = |ask: &Ask| match ask {
             Ask::Copy { shard, .. } => shard.is_some_and(|shard| shard != 0),
@@ -177,7 +180,7 @@ impl InFlight {
         self.asks.iter().filter(|(_, (ask, _))| goes(ask)).map(|(replica, _)| *replica).collect()
     }
 
-    /// Those of the missing replicas of a container that are not on their way.
+    /// Returns the `missing` replicas that no task is creating yet. Returns none while the container is in backoff.
     pub fn not_begun(&self, id: ContainerId, missing: &[Missing], now: Duration) -> Vec<Missing> {
         if self.failed.get(&id).is_some_and(|(_, until)| now < *until) {
             return Vec::new();
@@ -185,7 +188,7 @@ impl InFlight {
         let mut left = missing.to_vec();
         for (_, ask) in self.of(id) {
             let Ask::Copy { shard, .. } = ask else { continue };
-            // It may be any.
+            // A task of a previous leader may be for any shard, so assume the first.
             let shard = shard.or_else(|| left.first().map(|missing| missing.shard));
             if let Some(at) = left.iter().position(|missing| Some(missing.shard) == shard) {
                 left.remove(at);
@@ -194,27 +197,27 @@ impl InFlight {
         left
     }
 
-    /// How often in a row copies of a container failed.
+    /// Returns the number of consecutive replication failures of a container.
     pub fn failures(&self, id: ContainerId) -> Option<u32> {
         self.failed.get(&id).map(|(count, _)| *count)
     }
 
-    /// All copies that are on their way.
+    /// Returns the total number of replication tasks in flight.
     pub fn copies(&self) -> usize {
         self.to.values().map(|load| load.copies as usize).sum()
     }
 
-    /// What a node has to copy.
+    /// Returns the load of the tasks that replicate to a datanode.
     pub fn to(&self, node: DatanodeId) -> Load {
         self.to.get(&node).copied().unwrap_or_default()
     }
 
-    /// Bytes on their way to a node.
+    /// Returns the bytes that are being replicated to a datanode.
     pub fn bytes_to(&self, node: DatanodeId) -> u64 {
         self.to(node).bytes
     }
 
-    /// What others copy from a node.
+    /// Returns the load of the tasks that replicate from a datanode.
     pub fn from(&self, node: DatanodeId) -> Load {
         self.from.get(&node).copied().unwrap_or_default()
     }
@@ -245,7 +248,7 @@ mod tests {
                 nodes.stream_ended(target, stream);
             }
             in_flight.refresh(&nodes, &ReplicaMap::default(), later);
-            assert!(!in_flight.has(id, target), "another node is asked");
+            assert!(!in_flight.has(id, target), "the task can go to another datanode");
         }
     }
 
@@ -307,7 +310,8 @@ mod tests {
         assert_eq!((left(&in_flight), in_flight.copies()), (vec![2], 1));
         assert!(in_flight.to(target).is_full() && in_flight.from(source).is_full() && !in_flight.to(source).is_full());
 
-        // It is asked for again where nothing comes of it, and not while the node is at it.
+        // A task stays pending while the datanode reports working on it. If it then yields no replica, it is retried
+        // with a backoff.
         let stream = nodes.register(target, [1; 16], at(1));
         nodes.beat(target, stream, at(1)).unwrap().copying = vec![id];
         in_flight.refresh(&nodes, &replicas, at(60));
@@ -323,7 +327,7 @@ mod tests {
             assert!(is_paused(pause - 1) && !is_paused(pause), "{second}");
         }
 
-        // What cannot be removed holds no copy up, and stands in for none while it may still go.
+        // A failing removal does not delay replication. The replica does not count while the removal may still happen.
         let mut other = InFlight::default();
         for second in [100, 200, 300] {
             other.add(id, target, Ask::Remove, at(second));
@@ -337,7 +341,7 @@ mod tests {
         in_flight.add(id, target, Ask::Copy { from: Some(source), shard: Some(3), bytes: 5, partial: false }, at(70));
         report(&mut replicas, target, ReplicaState::Closed);
         in_flight.refresh(&nodes, &replicas, at(70));
-        assert_eq!((in_flight.copies(), in_flight.from(source)), (0, Load::default()), "it is there");
+        assert_eq!((in_flight.copies(), in_flight.from(source)), (0, Load::default()), "the replica was created");
         in_flight.add(id, target, Ask::Remove, at(70));
         in_flight.refresh(&nodes, &replicas, at(70));
         assert!(in_flight.has(id, target) && left(&in_flight) == [2, 3]);
@@ -345,22 +349,22 @@ mod tests {
         in_flight.refresh(&nodes, &replicas, at(70));
         assert!(!in_flight.has(id, target));
 
-        // A former leader asked for it.
+        // A previous leader started this task.
         nodes.beat(target, stream, at(1)).unwrap().copying = vec![id];
         in_flight.refresh(&nodes, &replicas, at(71));
         assert_eq!((left(&in_flight), in_flight.to(target)), (vec![3], Load { bytes: 5, copies: 1 }));
 
-        // Another is being filled.
+        // Packing into another container does not count as a replication task.
         nodes.beat(target, stream, at(1)).unwrap().copying.push(ContainerId::new(8).unwrap());
         in_flight.refresh(&nodes, &replicas, at(71));
         assert_eq!(in_flight.copies(), 1);
 
-        // It comes to nothing, and then the container is gone.
+        // The task fails, and then the container is deleted.
         nodes.beat(target, stream, at(1)).unwrap().copying.clear();
         in_flight.refresh(&nodes, &replicas, at(100));
         assert_eq!(in_flight.failed.len(), 1);
         report(&mut replicas, source, ReplicaState::Deleted);
         in_flight.refresh(&nodes, &replicas, at(101));
-        assert!(in_flight.failed.is_empty(), "nothing is remembered for ever");
+        assert!(in_flight.failed.is_empty(), "failures of a deleted container are forgotten");
     }
 }

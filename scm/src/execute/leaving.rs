@@ -1,4 +1,5 @@
-//! What holds up the datanodes that are to leave, for admins who ask: looks at some of the containers that still need each.
+//! Explains to admins why a datanode has not finished decommissioning or entering maintenance. The explanation is based
+//! on a sample of the containers that still need the datanode.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,25 +17,25 @@ use crate::scm::{Scm, Steering, storage};
 use crate::tables::container;
 use crate::tables::operation::{self, Operation};
 
-/// LIMIT: containers named, and datanodes, for each reason.
+/// LIMIT: maximum number of containers, and of datanodes, to list for each reason.
 const NAMED_MAX: usize = 10;
 
-/// Those that wait for the same.
+/// The containers that block a datanode for the same reason.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Waiting {
-    /// Of those that were looked at. None where it concerns all.
+    /// Number of such containers in the sample. Zero if the reason applies to all containers.
     pub containers: u32,
     pub bytes: u64,
-    /// Some of them.
+    /// A few of the containers, as examples.
     pub some: Vec<ContainerId>,
-    /// Some of the datanodes that have to answer first.
+    /// A few of the datanodes that must report first.
     pub on: BTreeSet<DatanodeId>,
 }
 
-/// By reason, the worst first.
+/// The blockers of one datanode by reason, the most severe first.
 pub(crate) type Waits = BTreeMap<Wait, Waiting>;
 
-/// Of every datanode that is on its way out of service.
+/// Returns the blockers of every datanode that is decommissioning or entering maintenance.
 pub(crate) async fn waits(scm: &Arc<Scm>) -> Result<BTreeMap<DatanodeId, Waits>> {
     let Some(leading) = scm.leadership.now() else { return Ok(BTreeMap::new()) };
     let (steering, scm) = (scm.steering().await?, scm.clone());
@@ -42,7 +43,7 @@ pub(crate) async fn waits(scm: &Arc<Scm>) -> Result<BTreeMap<DatanodeId, Waits>>
         let report = scm.replication.lock().clone();
         look(&scm, leading, steering, &report)
     });
-    look.await.map_err(|error| Error::internal(format!("a look at what datanodes wait for: {error}")))?
+    look.await.map_err(|error| Error::internal(format!("failed to compute the decommission status: {error}")))?
 }
 
 fn look(scm: &Scm, leading: Leading, steering: Steering, report: &Report) -> Result<BTreeMap<DatanodeId, Waits>> {
@@ -66,7 +67,7 @@ fn look(scm: &Scm, leading: Leading, steering: Steering, report: &Report) -> Res
             let Some(container) = container::get(&*scm.log.store(), *id).map_err(storage)? else { continue };
             let (mut holders, used) = holders(scm, &container, &around);
             if is_void(scm, &container) {
-                // Emptiness tells nothing; who was not heard of may.
+                // Placeholder replicas hold no data, but a datanode that has not reported yet may have it.
                 let here = holders.iter_mut().filter(|holder| matches!(holder.replica, Known::Reported(..)));
                 here.for_each(|holder| holder.replica = Known::Lost);
             }

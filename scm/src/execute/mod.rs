@@ -1,4 +1,4 @@
-//! Loops that carry out what was decided, and the queues to datanodes.
+//! The background tasks that carry out the planners' decisions, and the command queues to datanodes.
 
 mod agenda;
 pub mod closer;

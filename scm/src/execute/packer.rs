@@ -1,11 +1,14 @@
-//! Has small blocks of erasure-coded buckets packed: written as copies, they take several times their size until their container has rested.
+//! Schedules the packing of small blocks in erasure-coded buckets. Small blocks are first written to full replicas, and
+//! take several times their size until their container has been idle long enough to be packed.
 //!
 //! ```text
-//!  CLOSED and rested, or packed and a third deleted ─▶ another container is opened ─▶ a datanode writes the blocks there ─▶ closed ─▶ read there, the old one goes
+//!  source is CLOSED and idle, or packed with a third of its blocks deleted
+//!    ─▶ open a target container ─▶ a datanode writes the blocks to it ─▶ close the target
+//!    ─▶ switch reads to the target ─▶ delete the source
 //! ```
-//! What is under way is in the tables ([`crate::core::packing`]), and datanodes tell what they are writing.
-//! A packing is given up and begun again if its writer stops, if its source changes other than by deletes, or if the
-//! leader changes.
+//! The tables store the packings in progress ([`crate::core::packing`]), and datanodes report the containers that they
+//! are writing. A packing is aborted and restarted if its writer stops, if its source changes other than by deletes, or
+//! if the leader changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,20 +42,21 @@ use crate::tables::container::{self, Container, ContainerState, Phase};
 use crate::tables::node;
 use crate::tables::packing::{self, Packing};
 
-/// Between two looks at all that is, or is to be, packed.
+/// Interval between iterations of the packer.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// LIMIT: packed containers of which a turn finds out how much was deleted.
+/// LIMIT: maximum number of packed containers whose share of deleted blocks is checked in one iteration.
 const LOOKS_MAX: usize = 1000;
-/// LIMIT: containers being packed at a time: one for every two datanodes, and at least four.
+/// LIMIT: concurrent packings are limited to one for every two datanodes, or to `PACKINGS_MIN` if that is more.
 const DATANODES_PER_PACKING: usize = 2;
 const PACKINGS_MIN: usize = 4;
-/// Who was told to pack one and does not say that it does has not heard of it.
+/// If no datanode reports working on a packing after this time, the command is considered lost.
 const HEARD_AFTER: Duration = Duration::from_secs(10);
-/// LIMIT: ranges of deleted blocks in one command. Beyond, the rest stays in the new container as well.
+/// LIMIT: maximum number of deleted block ranges in one command. Further deleted blocks are packed as if they were
+/// live.
 const RANGES_MAX: usize = 1 << 20;
-/// Copies of fewer bytes cost less than nine replicas do.
+/// Minimum bytes in a container to pack. For less data, the overhead of up to nine shard replicas exceeds the savings.
 const USED_MIN: u64 = 1 << 20;
-/// Packed anew is what has lost at least one block in so many.
+/// A container is repacked when at least one in this many of its blocks has been deleted.
 const SPARSE: u64 = 3;
 
 /// Runs until shutdown.
@@ -66,7 +70,7 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
             {
                 static LIMIT: RateLimit = RateLimit::every_ms(10_000);
                 if let Some(held_back) = LIMIT.pass() {
-                    tracing::warn!(%error, held_back, "small blocks could not be packed; tried again soon");
+                    tracing::warn!(%error, held_back, "failed to pack small blocks; retrying");
                 }
             }
         }
@@ -77,21 +81,21 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
 /// A packing in progress.
 #[derive(Clone, Copy)]
 struct Active {
-    /// When its writer was told, or when this leader first saw it.
+    /// When the command was sent to the writer, or when this leader first saw the packing.
     since: Duration,
-    /// The token of the source's replicas at the beginning; `None` if another leader began it.
+    /// The token of the source's replicas when the packing began; `None` if another leader began it.
     source: Option<u32>,
 }
 
 struct Packer {
     scm: Arc<Scm>,
-    /// The term that `active` is about.
+    /// The term for which `active` is valid.
     term: u64,
-    /// By the container that the ids of the blocks name.
+    /// Packings in progress, by the ID of the original container.
     active: BTreeMap<ContainerId, Active>,
-    /// Of those that may be packed for the first time.
+    /// The running search for pending deletes in the containers that are due for their first packing.
     sweep: Option<Sweep>,
-    /// The last of those that are packed whose deletes were looked at.
+    /// The check for sparse packed containers continues after this container.
     looked_at: Option<ContainerId>,
 }
 
@@ -102,7 +106,7 @@ impl Packer {
             return Ok(());
         }
         if leading.term != self.term {
-            // The only scan of all packings in a term. From now on this leader begins every packing itself.
+            // This is the only scan of all packings in a term, because this leader begins every later packing itself.
             let all = packing::all(&*self.scm.log.store()).map_err(storage)?;
             let active = all.iter().filter(|packing| packing.next.is_some());
             let since = self.scm.env.clock.boot();
@@ -116,7 +120,7 @@ impl Packer {
                 continue;
             };
             if let Some(step) = self.next_step(leading, &packing, into, active)? {
-                tracing::info!(container_id = %id, %into, ?step, "small blocks are being packed");
+                tracing::info!(container = %id, packed_container = %into, ?step, "advancing the packing of small blocks");
                 self.scm.log.propose(None, Command::GoOnPacking { container: id, into, step }).await?;
             }
         }
@@ -146,7 +150,8 @@ impl Packer {
         Ok(())
     }
 
-    /// Returns the token of a container's replicas if they are complete and alike, so that packing them loses nothing.
+    /// Returns the token of a container's replicas if they are complete and identical, so that packing them loses
+    /// nothing.
     fn source_token(&self, container: &Container) -> Option<u32> {
         let replicas = observe(&self.scm.seen.lock(), container.id, &BTreeSet::new());
         let comparison = Comparison { container, replicas: &replicas };
@@ -155,7 +160,7 @@ impl Packer {
         (is_alike && is_complete).then(|| comparison.token())
     }
 
-    /// Decides about a packed container that is whole. Its source is deleted once it is in use.
+    /// Decides whether reads can switch to a complete target container. The switch deletes the source.
     fn switch_to(&self, packing: &Packing, active: Active) -> Result<Option<Step>> {
         let source = self.get(packing.packed.unwrap_or(packing.container))?;
         let replicas = observe(&self.scm.seen.lock(), source.id, &BTreeSet::new());
@@ -166,7 +171,8 @@ impl Packer {
         Ok(self.source_token(&source).map(|_| Step::Use))
     }
 
-    /// Begins with those that have `rested` and of which no delete is under way, `most` at the most. Gives how many.
+    /// Begins packing up to `limit` of the `due` containers, skipping any with pending deletes. Returns the number of
+    /// packings that began.
     async fn begin_new(&mut self, leading: Leading, rested: Vec<Container>, most: usize) -> Result<usize> {
         if rested.is_empty() {
             self.sweep = None;
@@ -189,10 +195,12 @@ impl Packer {
 
     fn get(&self, id: ContainerId) -> Result<Container> {
         let found = container::get(&*self.scm.log.store(), id).map_err(storage)?;
-        found.ok_or_else(|| Error::internal(format!("container {id}, which has packed blocks, has no record")))
+        found.ok_or_else(|| {
+            Error::internal(format!("container {id} is part of a packing, but its record was not found"))
+        })
     }
 
-    /// What has come of a container that is being filled.
+    /// Returns the next step of a packing in progress, or `None` if it must wait.
     fn next_step(
         &self,
         leading: Leading,
@@ -216,14 +224,14 @@ impl Packer {
             ContainerState::Open if is_done => Some(Step::Written),
             ContainerState::Open if goes_on || now.saturating_sub(active.since) < HEARD_AFTER => None,
             ContainerState::Closing if packing.is_written => None,
-            // The replicator has what was lost meanwhile made anew.
+            // Wait for the replication manager to rebuild the shards that were lost in the meantime.
             ContainerState::Closed if packing.is_written && !self.is_whole(&container) => None,
             ContainerState::Closed if packing.is_written => self.switch_to(packing, active)?,
             _ => Some(Step::GiveUp),
         })
     }
 
-    /// Whether every member has a sound replica, and each packed shard has the blocks that the mark records.
+    /// Returns whether every member has a closed replica, and each packed shard has the blocks that the mark records.
     fn is_whole(&self, container: &Container) -> bool {
         let seen = self.scm.seen.lock();
         let has_places = container.replication.scheme().is_some();
@@ -251,7 +259,7 @@ impl Packer {
         rested && self.is_whole(container) && all_alike()
     }
 
-    /// How much of what is packed was deleted.
+    /// Returns how much of a packed container's data has been deleted.
     fn part_lost(&self, packing: &Packing, packed: ContainerId) -> Result<Lost> {
         let packed = self.get(packed)?;
         if packed.state != ContainerState::Closed || !self.is_whole(&packed) {
@@ -271,7 +279,11 @@ impl Packer {
         })
     }
 
-    /// Has a container's small blocks written into another; from `packed`, where they are packed already, else no delete up to `clean_through` is under way. False where that cannot be now.
+    /// Opens a target container and tells a datanode to write the small blocks of `container` to it. Returns false if
+    /// the packing cannot begin now.
+    ///
+    /// When repacking, the blocks are read from `packed`. Otherwise the caller has verified that no delete up to
+    /// `clean_through` is pending.
     async fn begin(
         &mut self,
         leading: Leading,
@@ -287,7 +299,8 @@ impl Packer {
         let Some(source) = self.source_token(from) else { return Ok(false) };
         let Ok(usable) = self.scm.usable(replication, &[])? else { return Ok(false) };
         let members = place(replication, &usable, &mut |n| self.scm.env.rng.below(n));
-        // Who has the blocks, or most of them, writes them; another one each time.
+        // The writer is a member of the source, because it has the blocks or most of them. A random choice lets a retry
+        // use another member.
         let holders: Vec<DatanodeId> =
             from.members.iter().copied().filter(|node| usable.iter().any(|usable| usable.id == *node)).collect();
         let writer = self.scm.env.rng.below(holders.len().max(1) as u64) as usize;
@@ -300,15 +313,16 @@ impl Packer {
             last = 0;
         }
         let begin = Command::BeginPacking { container: container.id, members, without: last, clean_through };
-        // ORDER: before the command, whose outcome may stay unknown.
+        // ORDER: insert before proposing the command, because its outcome may remain unknown.
         self.active.insert(container.id, Active { since: self.scm.env.clock.boot(), source: Some(source) });
         let into = match self.scm.log.propose(None, begin).await {
             Ok(answer) => opened(answer)?,
-            // Its last deletes are still on their way.
+            // The container's latest deletes are still in flight.
             Err(error) if error.code == ErrorCode::Unavailable => return Ok(false),
             Err(error) => return Err(error),
         };
-        let id = ContainerId::new(into.id).ok_or_else(|| Error::internal("a container without an id was opened"))?;
+        let id = ContainerId::new(into.id)
+            .ok_or_else(|| Error::internal("the reply to BeginPacking has no container ID"))?;
         let sources = match packed.is_some() {
             true => self.addresses(&from.members[..scheme.code().data()])?,
             false => self.addresses(&[writer])?,
@@ -325,7 +339,7 @@ impl Packer {
             without: without.iter().map(|range| LocalRange { first: range.first, count: range.count }).collect(),
         };
         let is_told = self.scm.queues.send(writer, leading.term, node_command::Command::Pack(command));
-        tracing::info!(container_id = %container.id, from = %from.id, into = %id, %writer, is_told, "small blocks are to be packed");
+        tracing::info!(container = %container.id, source = %from.id, packed_container = %id, datanode = %writer, is_told, "packing small blocks");
         Ok(true)
     }
 
@@ -333,23 +347,23 @@ impl Packer {
         let store = self.scm.log.store();
         let one = |id: &DatanodeId| match node::get(&*store, *id).map_err(storage)? {
             Some(node) => Ok(address(&node)),
-            None => Err(Error::internal(format!("member {id} has no record"))),
+            None => Err(Error::internal(format!("the record of datanode {id} was not found"))),
         };
         nodes.iter().map(one).collect()
     }
 }
 
-/// See [`Packer::part_lost`].
+/// How much of a packed container's data has been deleted.
 enum Lost {
     Little,
-    /// Of this container, whose blocks are in the other.
+    /// Worth repacking. Contains the original container and the packed container.
     Much(Box<Container>, Box<Container>),
     All,
 }
 
 fn opened(answer: Bytes) -> Result<ContainerInfo> {
-    match ScmResponse::decode(answer).ok().and_then(|answer| answer.op) {
+    match ScmResponse::decode(answer).ok().and_then(|response| response.op) {
         Some(scm_response::Op::Container(info)) => Ok(info),
-        _ => Err(Error::internal("the answer to BeginPacking is another's")),
+        _ => Err(Error::internal("unexpected reply type for BeginPacking")),
     }
 }

@@ -1,7 +1,9 @@
-//! Finds containers of which no member has a delete left to carry out: what only some replicas have deleted must not be packed.
+//! Finds the containers for which no member has a pending delete. A container must not be packed while only some of its
+//! replicas have deleted a block.
 //!
-//! The deletion log may be long, and where datanodes are gone for good some of it stays for ever. So it is read a part at a time, and a transaction that waits for other containers only
-//! holds none up. Rows are added behind the last and never change: what was read stays read.
+//! The deletion log may be long, and transactions that wait for a permanently lost datanode stay in it forever. The log
+//! is therefore read in steps, and a transaction that waits only for other containers blocks nothing. Rows are only
+//! appended and never change, so no row needs to be read twice.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,15 +14,15 @@ use ozone_common::{Error, Result};
 use crate::scm::{Scm, storage};
 use crate::tables::{container, deleted_block};
 
-/// LIMIT: transactions read in one go: some tenths of a second.
+/// LIMIT: maximum number of transactions to read in one step, which takes a few tenths of a second.
 const STEP: usize = 100_000;
 
-/// A way through the deletion log.
+/// A resumable pass over the deletion log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Sweep {
-    /// Containers of which nothing was found so far,
+    /// Containers for which no pending delete has been found so far.
     pub clean: BTreeSet<ContainerId>,
-    /// up to this transaction.
+    /// The last transaction that was read.
     pub through: u64,
 }
 
@@ -29,13 +31,13 @@ impl Sweep {
         Self { clean: containers, through: 0 }
     }
 
-    /// Reads on. True once it is through.
+    /// Reads the next part of the log. Returns true once it has reached the end.
     pub async fn go_on(&mut self, scm: &Arc<Scm>) -> Result<bool> {
         let (scm, mut sweep) = (scm.clone(), self.clone());
         let read = tokio::task::spawn_blocking(move || sweep.read(&scm, STEP).map(|is_through| (sweep, is_through)));
         let is_through;
         (*self, is_through) =
-            read.await.map_err(|error| Error::internal(format!("a look at the deletion log: {error}")))??;
+            read.await.map_err(|error| Error::internal(format!("failed to scan the deletion log: {error}")))??;
         Ok(is_through)
     }
 
@@ -78,7 +80,7 @@ mod tests {
     use crate::tables::deleted_block::{Deletion, Range};
     use crate::test_support::{config, secret};
 
-    /// A thousand and more wait for a datanode that is gone for good.
+    /// More than a thousand transactions wait for a datanode that is permanently lost.
     #[tokio::test]
     async fn deletes_that_never_end_hold_up_only_containers_that_wait_for_them() {
         let [alive, gone] = [1, 2].map(|n| DatanodeId::from_bytes([n; 16]));
@@ -107,12 +109,12 @@ mod tests {
         for transaction in 1..=1200 {
             Deletion { transaction, containers: of(&[1]) }.put(&mut rows);
         }
-        // The third carried out its part, the second not yet.
+        // This transaction also covers containers 2 and 3, whose member is alive.
         Deletion { transaction: 1201, containers: of(&[1, 2, 3]) }.put(&mut rows);
         log.store().write(&rows).unwrap();
         let scm = Scm::new(config(), secret().cluster, Env::system(), log, wakeups).unwrap();
         let mut sweep = Sweep::new((1..=4).map(id).collect());
-        assert!(!sweep.read(&scm, 1000).unwrap() && sweep.through == 1000, "a part at a time");
+        assert!(!sweep.read(&scm, 1000).unwrap() && sweep.through == 1000, "the log is read in steps");
         scm.deletes.lock().answered(alive, 1201);
         scm.deletes.lock().answered(alive, 1200);
         assert!(sweep.go_on(&scm).await.unwrap());
@@ -121,6 +123,10 @@ mod tests {
         scm.deletes.lock().finished(1201);
         let mut sweep = Sweep::new((1..=4).map(id).collect());
         assert!(sweep.go_on(&scm).await.unwrap());
-        assert_eq!(sweep.clean, BTreeSet::from([id(4)]), "who has not answered may have the blocks");
+        assert_eq!(
+            sweep.clean,
+            BTreeSet::from([id(4)]),
+            "a member without an acknowledgment may still have the blocks"
+        );
     }
 }

@@ -1,7 +1,7 @@
-//! Commands to datanodes: one bounded queue per stream.
+//! Queues of commands to datanodes, with one bounded queue per heartbeat stream.
 //!
-//! A full or absent queue loses the command. That is no harm: each is computed again from facts (a replica still open, a transaction not
-//! answered) by the loop that sent it.
+//! A command is dropped if its queue is full or absent. This is harmless, because the task that sent the command
+//! derives it again from the current state, such as a replica that is still open or an unacknowledged transaction.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +12,13 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-/// LIMIT: commands that wait for one datanode.
+/// LIMIT: maximum number of queued commands per datanode.
 pub const COMMANDS_MAX: usize = 1024;
 
-/// A command as its stream sends it.
+/// An item of a datanode's command stream.
 pub type Outgoing = Result<NodeCommand, Status>;
 
-/// The queues of all datanodes with a stream.
+/// The command queues of all connected datanodes.
 pub struct Queues {
     queues: Mutex<BTreeMap<DatanodeId, (u64, mpsc::Sender<Outgoing>)>>,
     dropped: Counter,
@@ -31,12 +31,12 @@ impl Default for Queues {
 }
 
 impl Queues {
-    /// Puts a stream's queue in place of an older one of the node, whose stream ends by that.
+    /// Registers the queue of a new stream. Any older queue of the datanode is dropped, which ends its stream.
     pub fn open(&self, node: DatanodeId, stream: u64, queue: mpsc::Sender<Outgoing>) {
         self.queues.lock().insert(node, (stream, queue));
     }
 
-    /// A stream ended.
+    /// Removes the queue of a stream that has ended, unless a newer stream has replaced it.
     pub fn close(&self, node: DatanodeId, stream: u64) {
         let mut queues = self.queues.lock();
         if queues.get(&node).is_some_and(|(present, _)| *present == stream) {
@@ -44,7 +44,7 @@ impl Queues {
         }
     }
 
-    /// Sends a command; false where it was lost.
+    /// Queues a command for a datanode. Returns false if the command was dropped.
     pub fn send(&self, node: DatanodeId, term: u64, command: Command) -> bool {
         let queues = self.queues.lock();
         let Some((_, queue)) = queues.get(&node) else { return false };
@@ -55,12 +55,12 @@ impl Queues {
         sent
     }
 
-    /// The stream of a node, if it has one.
+    /// Returns the ID of a datanode's stream if the datanode is connected.
     pub fn stream(&self, node: DatanodeId) -> Option<u64> {
         self.queues.lock().get(&node).map(|(stream, _)| *stream)
     }
 
-    /// Nodes with a stream.
+    /// Returns the connected datanodes, each with the ID of its stream.
     pub fn nodes(&self) -> Vec<(DatanodeId, u64)> {
         self.queues.lock().iter().map(|(node, (stream, _))| (*node, *stream)).collect()
     }
@@ -85,7 +85,7 @@ mod tests {
         let (sender, _successor) = mpsc::channel(2);
         queues.open(node, 2, sender);
         assert_eq!(receiver.recv().await.unwrap().unwrap().term, 2);
-        assert!(receiver.recv().await.is_none(), "its stream ends");
+        assert!(receiver.recv().await.is_none(), "the replaced stream ends");
         queues.close(node, 1);
         assert_eq!(queues.nodes(), [(node, 2)]);
         queues.close(node, 2);

@@ -19,11 +19,11 @@ use crate::tables::container::{self, Container, ContainerState};
 use crate::tables::container_mark::Mark;
 use crate::tables::node;
 
-/// LIMIT: replicas whose merges are tracked. Further ones wait for their turn.
+/// LIMIT: maximum number of replicas whose merges are tracked. Further replicas wait until a slot is free.
 const TRACKED_MAX: usize = 20_000;
-/// LIMIT: copies and merges that one datanode has to do before it is sent no further merge.
+/// LIMIT: a datanode that has this many replication tasks and merges is sent no further merge.
 const PER_NODE_MAX: usize = 64;
-/// A merge that changed nothing is repeated after the first pause, which doubles up to the second.
+/// Initial and maximum backoff before repeating a merge that changed nothing. The backoff doubles each time.
 const PAUSES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(300)];
 
 /// Returns the reported replicas of a container.
@@ -47,7 +47,7 @@ pub(super) fn observe(seen: &Seen, id: ContainerId, stale: &BTreeSet<DatanodeId>
     seen.replicas.get(id).map(one).collect()
 }
 
-/// A replica that has to merge others.
+/// A replica that must merge the blocks and deletes of other replicas.
 pub(super) struct Behind {
     pub container: Container,
     pub node: DatanodeId,
@@ -57,7 +57,8 @@ pub(super) struct Behind {
 }
 
 impl Behind {
-    /// Returns the merge of all other replicas into the one on `node`, if there are others.
+    /// Returns the task that merges all other replicas into the replica on `node`, or `None` if there is nothing to
+    /// merge.
     pub fn of(comparison: Comparison<'_>, node: DatanodeId) -> Option<Self> {
         let container = comparison.container;
         let shard = |replica: &Observed| match (container.replication.redundancy, replica.place) {
@@ -79,11 +80,13 @@ impl Behind {
         for (source, _) in &self.sources {
             // The token vouches for all sources, so none may be left out.
             let record = node::get(&*store, *source).map_err(storage)?;
-            sources.push(address(&record.ok_or_else(|| Error::internal(format!("datanode {source} has no record")))?));
+            sources.push(address(
+                &record.ok_or_else(|| Error::internal(format!("the record of datanode {source} was not found")))?,
+            ));
         }
         let mut members = container.members.clone();
         if !container.has(self.node) {
-            // A shard that is being moved takes the place that it was made for.
+            // A shard that is being moved takes the position for which it was created.
             let seen = scm.seen.lock();
             let place = seen.replicas.get(container.id).find(|(node, _)| *node == self.node).map(|(_, it)| it.place());
             let at = place.and_then(|place| place.checked_sub(1)).filter(|_| container.replication.scheme().is_some());
@@ -123,14 +126,16 @@ struct Progress {
 pub(super) struct Merges(BTreeMap<(ContainerId, DatanodeId), Progress>);
 
 impl Merges {
-    /// Returns the containers concerned. The replicator looks at them in every iteration.
+    /// Returns the containers that have a pending merge. The replication manager checks them in every iteration.
     pub fn containers(&self) -> BTreeSet<ContainerId> {
         self.0.keys().map(|(id, _)| *id).collect()
     }
 
-    /// Takes in the result of a look, and sends the commands that are due if `leading` is given.
+    /// Replaces the tracked merges with the `tasks` of the latest check. If `leading` is given, also sends the commands
+    /// that are due.
     ///
-    /// A difference must be seen twice, because deletes that are in flight resolve most of them.
+    /// A merge is sent only after two checks have seen the difference, because in-flight deletes resolve most
+    /// differences.
     pub fn drive(&mut self, scm: &Scm, leading: Option<Leading>, now: Duration, behind: &[Behind]) -> Result<()> {
         let before = std::mem::take(&mut self.0);
         let key = |behind: &Behind| (behind.container.id, behind.node);
@@ -152,7 +157,7 @@ impl Merges {
             *sent += 1;
             if !progress.is_counted {
                 scm.metrics.catch_ups.increment(1);
-                tracing::info!(container_id = %behind.container.id, datanode = %behind.node, "merging replicas that differ");
+                tracing::info!(container = %behind.container.id, datanode = %behind.node, "merging replicas that differ");
             }
             let pause = (progress.pause * 2).min(PAUSES[1]);
             *progress = Progress { due: now + progress.pause, pause, is_counted: true, ..*progress };
@@ -166,11 +171,11 @@ impl Merges {
 
 fn find(scm: &Scm, id: ContainerId) -> Result<(Leading, Container)> {
     let found = container::get(&*scm.log.store(), id).map_err(storage)?;
-    let not_yet = || Error::new(ErrorCode::Unavailable, "this member of the SCM has only just begun to lead");
+    let not_yet = || Error::new(ErrorCode::Unavailable, "this SCM has only just become the leader; try again");
     scm.leadership.now().zip(found).ok_or_else(not_yet)
 }
 
-/// Tells every sound member to merge all other replicas.
+/// Tells every member with a readable replica to merge all other replicas.
 fn merge_now(scm: &Scm, leading: Leading, container: &Container, skips_lost: bool) -> Result<()> {
     let stale = scm.stale(scm.env.clock.boot())?;
     let replicas = observe(&scm.seen.lock(), container.id, &stale);
@@ -189,8 +194,10 @@ pub(crate) fn reconcile(scm: &Scm, id: ContainerId) -> Result<()> {
     let (leading, container) = find(scm, id)?;
     if container.state != ContainerState::Closed || matches!(container.replication.redundancy, Redundancy::EcPacked(_))
     {
-        let text =
-            format!("container {id} is {} {}: its replicas cannot be compared", container.state, container.replication);
+        let text = format!(
+            "cannot reconcile container {id} ({}, {}): it must be CLOSED and not packed",
+            container.state, container.replication
+        );
         return Err(Error::invalid(text));
     }
     merge_now(scm, leading, &container, false)
@@ -200,11 +207,11 @@ pub(crate) fn reconcile(scm: &Scm, id: ContainerId) -> Result<()> {
 pub(crate) async fn accept_loss(scm: &Scm, id: ContainerId) -> Result<()> {
     let (leading, container) = find(scm, id)?;
     if matches!(container.replication.redundancy, Redundancy::EcPacked(_)) {
-        // Without its mark, a shard that went back in time would be used to compute wrong parity.
+        // Without its mark, a shard that was rolled back would be used to compute wrong parity.
         let text = format!("cannot accept the loss of packed container {id}: delete or rewrite its keys instead");
         return Err(Error::invalid(text));
     }
-    tracing::warn!(container_id = %id, mark = ?container.mark, "an admin accepted the loss of blocks");
+    tracing::warn!(container = %id, mark = ?container.mark, "an admin accepted the loss of blocks");
     let containers = vec![(id, container.mark.clone(), Mark::default())];
     scm.log.propose(None, Command::SetContainerMarks { containers }).await?;
     scm.wakeups.look_at(vec![id]);

@@ -1,8 +1,8 @@
 //! Returns unused reservations to spent containers, so that containers fill to their size.
 //!
-//! A reservation is an estimate: blocks can be smaller than expected, and block ids can stay unused. If the replicas of
-//! a spent container still report much free space after a while, the container allocates blocks again. Block ids that
-//! are used later still are harmless, because a container closes when a replica reaches the container size.
+//! A reservation is an estimate: blocks can be smaller than expected, and block IDs can stay unused. If the replicas of
+//! a spent container still report much free space after a while, the container allocates blocks again. A writer that
+//! uses its block IDs even later does no harm, because a container closes when a replica reaches the container size.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const SETTLE_MS: u64 = 30_000;
 /// A container that holds at least this percentage of its size stays spent.
 const FULL_PERCENT: u64 = 90;
-/// LIMIT: containers in one command.
+/// LIMIT: maximum number of containers in one command.
 const BATCH_MAX: usize = 1000;
 
 /// Runs until shutdown.

@@ -1,6 +1,7 @@
-//! Moves replicas where they had better be: out of places that have too many of a container's, and off nodes that are fuller than others.
+//! Moves replicas to better datanodes: out of failure domains that hold too many replicas of a container, and off
+//! datanodes that are fuller than the others.
 //!
-//! Another node copies a replica, then takes its place ([`super::survey`]).
+//! The target datanode first copies the replica, and then replaces the source as a member ([`super::health_check`]).
 
 use std::sync::Arc;
 
@@ -18,32 +19,32 @@ use crate::plan::spread::{Place, crowd};
 use crate::scm::{Scm, Steering, storage};
 use crate::tables::sequence::Sequence;
 
-/// LIMIT: containers looked at for a plan of which nothing is carried out.
+/// LIMIT: maximum number of containers that a dry run checks.
 const LOOKS: usize = 50_000;
-/// LIMIT: replicas moved at a time: one for each datanode, and at least this many.
+/// LIMIT: concurrent moves are limited to one per datanode, or to this number if that is more.
 const MOVES_MIN: usize = 8;
 
-/// What the balancer would begin now with this threshold, where it runs. Nothing is changed.
+/// Returns the moves that the container balancer would start now with `threshold`, without starting them.
 pub(crate) async fn rehearse(scm: &Arc<Scm>, threshold: f64) -> Result<Moves> {
     let Some(leading) = scm.leadership.now() else {
-        let text = "this member of the SCM has only just begun to lead";
+        let text = "this SCM has only just become the leader; try again";
         return Err(Error::new(ErrorCode::Unavailable, text).with_retry(RetryClass::Same));
     };
     if scm.seen.lock().safe_mode.is_on() {
-        return Err(Error::new(ErrorCode::SafeMode, "nothing is moved in safe mode"));
+        return Err(Error::new(ErrorCode::SafeMode, "cannot plan replica moves while the SCM is in safe mode"));
     }
     let now = scm.env.clock.boot();
     let mut replicator = Replicator::new(scm.clone());
     replicator.moving = scm.replication.lock().moving.clone();
     {
-        // As a new leader does, it finds in the reports what is under way.
+        // Learn the tasks in flight from the datanodes' reports, as a new leader does.
         let seen = scm.seen.lock();
         replicator.in_flight.refresh(&seen.nodes, &seen.replicas, now);
     }
     let steering = Steering { balances: true, threshold, ..scm.steering().await? };
     let mut targets = Targets::new(scm.candidates(&[])?, &replicator.in_flight);
     let around = Surroundings::new(scm, leading, now, steering, &targets.nodes)?;
-    // Of many containers some stand for all.
+    // If there are many containers, check a random range of them as a sample.
     let last = Sequence::Container.last(&*scm.log.store()).map_err(storage)?;
     let after = scm.env.rng.below(last.saturating_sub(LOOKS as u64) + 1);
     let looks = Looks { ids: replicator.moving.keys().copied().collect(), step: LOOKS, after, copies: 0 };
@@ -61,7 +62,8 @@ pub(crate) async fn rehearse(scm: &Arc<Scm>, threshold: f64) -> Result<Moves> {
 }
 
 impl Replicator {
-    /// Has replicas copied to nodes where they had better be, by `ask` with what is to be made and the node; gives what was begun.
+    /// Starts moving replicas to better datanodes, and returns the moves that started. `replicate` is called with the
+    /// replica to create and its target datanode, and returns whether the task started.
     pub(super) fn relocate(
         &mut self,
         targets: &mut Targets,
@@ -88,7 +90,8 @@ impl Replicator {
         Ok(begun)
     }
 
-    /// The best of the nodes that are better than `from`, in a cluster that is as full as `mean`.
+    /// Returns the best target among the datanodes that are an improvement over `from`. `mean` is the cluster's mean
+    /// utilization.
     fn better(
         &self,
         targets: &Targets,
@@ -104,7 +107,7 @@ impl Replicator {
             let there = crowd(candidate.place, &others);
             let better = match reason {
                 Reason::Crowded => there < here,
-                // With all that is on its way there it must not be the next to give some away.
+                // The target must stay at or below the mean after all inbound tasks, or it would be the next source.
                 Reason::Full => {
                     let coming = self.in_flight.bytes_to(candidate.id).saturating_add(wanted.used);
                     let after = candidate.fullness() + coming as f64 / candidate.capacity.max(1) as f64;

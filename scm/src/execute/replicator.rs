@@ -1,14 +1,17 @@
-//! Keeps closed containers at as many copies as they should have, and lets datanodes go that admins want gone.
+//! The replication manager: maintains the number of replicas of closed containers, and completes decommissioning and
+//! maintenance requests.
 //!
-//! The leader looks at what changed, at what is not as it should be and at the next of all others ([`super::agenda`]), plans each ([`crate::plan::replication`]) and sends what has the
-//! fewest copies left first.
+//! In each iteration the leader checks changed containers, unhealthy containers and the next slice of all others
+//! ([`super::repair_queue`]). It plans each container ([`crate::plan::replication`]), and repairs the containers with
+//! the fewest remaining replicas first.
 //!
-//! Containers that miss nothing are moved where they had better be ([`super::relocation`]). What is being moved is remembered here only; a new leader removes copies that it did not
-//! ask for, and begins anew.
+//! Replicas of fully replicated containers may be moved to better datanodes ([`super::relocation`]). Moves are tracked
+//! only in memory, so a new leader removes the extra replicas that it did not request, and plans the moves again.
 //!
-//! Where admins stopped the replication manager it only looks and counts, closes what has to be, and lets nodes go that nothing needs.
+//! If an admin has stopped the replication manager, it still checks and counts containers, closes containers on
+//! datanodes that are leaving service, and releases the datanodes that no container needs.
 //!
-//! How much is on its way at a time is bounded per node ([`super::in_flight`]); datanodes bound their bandwidth.
+//! The number of tasks in flight is limited per datanode ([`super::in_flight`]). Datanodes limit their own bandwidth.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -42,9 +45,9 @@ use crate::tables::container_mark::Mark;
 use crate::tables::node;
 use crate::tables::operation::Operation;
 
-/// How long a copy is put off for a replica that is about to catch up. A running merge is waited for to its end.
+/// How long replication is deferred for a replica that is about to catch up. A running merge is awaited until it ends.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(60);
-/// LIMIT: containers in one command.
+/// LIMIT: maximum number of containers in one command.
 const BATCH_MAX: usize = 1000;
 
 /// Runs until shutdown.
@@ -63,7 +66,7 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
                 Err(error) => {
                     static LIMIT: RateLimit = RateLimit::every_ms(10_000);
                     if let Some(held_back) = LIMIT.pass() {
-                        tracing::warn!(%error, held_back, "the copies of containers could not be looked after; tried again soon");
+                        tracing::warn!(%error, held_back, "failed to check or repair container replicas; retrying");
                     }
                 }
             }
@@ -74,21 +77,21 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
 
 pub(super) struct Replicator {
     pub scm: Arc<Scm>,
-    /// The term in which it was asked.
+    /// The term in which the tracked commands were sent.
     pub term: u64,
     pub in_flight: InFlight,
     pub moving: Moves,
     merges: Merges,
-    /// Since when copies of these containers have been put off. Entries expire.
+    /// The time since which replication of each container has been deferred. Entries expire.
     catching_up: BTreeMap<ContainerId, Duration>,
     agenda: Agenda,
-    /// See [`Report::at_first`],
+    /// The source of [`HealthReport::peak_blocking`].
     at_first: BTreeMap<DatanodeId, (u64, u64)>,
-    /// and [`Report::moved`].
+    /// The source of [`HealthReport::moved`].
     moved: (u64, u64),
 }
 
-/// When the next turn is due.
+/// When the next iteration is due.
 enum Next {
     InTime,
     AtOnce,
@@ -101,7 +104,7 @@ impl Replicator {
     }
 
     async fn turn(&mut self) -> Result<Next> {
-        // Taken in any case: where nobody leads, or in safe mode, they are not waited for. All containers are looked at afterwards.
+        // Drain the changes even on a follower or in safe mode. Dropping them is safe, because a full pass follows.
         let changed = self.scm.wakeups.take_copies();
         let Some(leading) = self.scm.leadership.now() else {
             // Only the leader's report is up to date.
@@ -126,7 +129,7 @@ impl Replicator {
         let mut survey = match self.survey(around, looks.clone()).await {
             Ok(survey) => survey,
             Err(error) => {
-                // What was to be looked at is found again on the way round.
+                // Reset the queue, so that a new full pass covers the containers of the failed batch.
                 self.agenda = Agenda::default();
                 return Err(error);
             }
@@ -137,7 +140,8 @@ impl Replicator {
             self.publish(report);
             return Ok(Next::InTime);
         }
-        // ORDER: before any change of members, which a mark may have to qualify.
+        // ORDER: store marks before any change of members, because a mark may have to flag a new member's data as
+        // incomplete.
         for containers in survey.marks.chunks(BATCH_MAX) {
             self.scm.log.propose(None, Command::SetContainerMarks { containers: containers.to_vec() }).await?;
         }
@@ -146,7 +150,7 @@ impl Replicator {
         };
         for (id, ..) in survey.marks.iter().filter(is_new_loss) {
             tracing::error!(
-                container_id = %id,
+                container = %id,
                 "all replicas lack blocks that the container had; bring back the datanodes or disks that hold them, \
                  or run `ozone admin container accept-loss`"
             );
@@ -155,7 +159,7 @@ impl Replicator {
         for containers in survey.close.chunks(BATCH_MAX) {
             self.scm.log.propose(None, Command::CloseContainers { containers: containers.to_vec() }).await?;
         }
-        // An admin may have stopped it during the look.
+        // An admin may have stopped the replication manager during the check.
         let steering = self.scm.steering().await?;
         self.merges.drive(&self.scm, steering.repairs.then_some(leading), now, &survey.behind)?;
         if steering.repairs {
@@ -197,12 +201,12 @@ impl Replicator {
         }
     }
 
-    /// Takes in what is reported by now.
+    /// Updates the pending operations and moves from the latest reports.
     fn refresh(&mut self, now: Duration) {
         let seen = self.scm.seen.lock();
         self.in_flight.refresh(&seen.nodes, &seen.replicas, now);
         self.catching_up.retain(|_, since| now.saturating_sub(*since) < 10 * CATCH_UP_WAIT);
-        // What was asked for and did not come is begun anew.
+        // Forget a move whose replica was not created, so that it is planned again.
         let is_there = |id: &ContainerId, to: &DatanodeId| {
             let mut replicas = seen.replicas.get(*id);
             replicas.any(|(node, replica)| node == *to && replica.state() == ReplicaState::Closed)
@@ -216,10 +220,10 @@ impl Replicator {
         (around.moving, around.removing) = (self.moving.clone(), self.in_flight.removals());
         around.differed = self.merges.containers();
         let survey = tokio::task::spawn_blocking(move || survey(&scm, &around, &looks));
-        survey.await.map_err(|error| Error::internal(format!("a look at containers: {error}")))?
+        survey.await.map_err(|error| Error::internal(format!("failed to check containers: {error}")))?
     }
 
-    /// Begins what the look found to be needed: changes of members, and replicas to remove, to copy and to move.
+    /// Starts the repairs that the check planned: changes members, and removes, replicates and moves replicas.
     async fn repair(
         &mut self,
         leading: Leading,
@@ -242,7 +246,7 @@ impl Replicator {
         for (node, id) in std::mem::take(&mut survey.remove) {
             let command = node_command::Command::DeleteReplica(DeleteReplica { container: id.get(), not_after_ms });
             if !self.in_flight.has(id, node) && self.scm.queues.send(node, leading.term, command) {
-                tracing::debug!(container_id = %id, datanode = %node, "a replica that is not needed is removed");
+                tracing::debug!(container = %id, datanode = %node, "removing an excess replica");
                 self.in_flight.add(id, node, Ask::Remove, asked);
             }
         }
@@ -253,12 +257,13 @@ impl Replicator {
             replicator.ask(leading, now, wanted, missing, to)
         })?;
         for (id, Move { reason, from, to, .. }) in begun {
-            tracing::info!(container_id = %id, %from, %to, ?reason, "a replica is moved");
+            tracing::info!(container = %id, %from, %to, ?reason, "moving a replica");
         }
         Ok(())
     }
 
-    /// Whether to put a copy off because an existing replica is catching up. The last readable copies never wait.
+    /// Returns whether to defer replication because an existing replica is catching up. A container without spare
+    /// replicas never waits.
     pub(super) fn waits_for_catch_up(&mut self, wanted: &Wanted, now: Duration) -> bool {
         if wanted.update.is_none() || wanted.spare == 0 {
             return false;
@@ -266,7 +271,7 @@ impl Replicator {
         now.saturating_sub(*self.catching_up.entry(wanted.container.id).or_insert(now)) < CATCH_UP_WAIT
     }
 
-    /// Has nodes copy what is needed most: about `most` copies begin.
+    /// Starts about `limit` replication tasks, the most urgent first.
     fn copy(
         &mut self,
         leading: Leading,
@@ -296,16 +301,16 @@ impl Replicator {
                 targets.asked(target, &self.in_flight);
                 begun += 1;
                 let id = wanted.container.id;
-                tracing::debug!(container_id = %id, datanode = %target, copies = wanted.sound, shard = missing.shard, "a container is copied to another node");
+                tracing::debug!(container = %id, datanode = %target, replicas = wanted.sound, shard = missing.shard, "replicating a container");
             }
         }
         if begun > 0 {
-            tracing::info!(begun, on_their_way = self.in_flight.copies(), "containers are copied to other nodes");
+            tracing::info!(begun, in_flight = self.in_flight.copies(), "started replication tasks");
         }
         Ok(())
     }
 
-    /// Who makes a missing replica.
+    /// Chooses the datanode that creates a missing replica.
     pub(super) fn target(&self, targets: &Targets, wanted: &Wanted, missing: Missing) -> Option<DatanodeId> {
         let (id, container) = (wanted.container.id, &wanted.container);
         let fits = |candidate: &Candidate| {
@@ -313,7 +318,7 @@ impl Replicator {
                 && !wanted.kept.contains(&candidate.id)
                 && self.can_take(candidate, wanted)
         };
-        // Apart from all that have it, and from those that are about to: also of this turn.
+        // Spread the replica away from existing replicas and from pending ones, including tasks of this iteration.
         let members =
             wanted.holders.iter().filter(|holder| container.has(holder.node) && holder.replica != Known::Lost);
         let others = members.map(|holder| holder.node).chain(self.in_flight.makers(id));
@@ -328,22 +333,22 @@ impl Replicator {
         let is_idle = |node: &DatanodeId| {
             targets.get(*node).is_some_and(|candidate| candidate.healthy) && !self.in_flight.has(id, *node)
         };
-        // One after the other: each of them loses what it has first.
+        // Rebuild corrupt replicas in place one at a time, because each datanode first discards its replica.
         let is_alone = || self.in_flight.makers(id).next().is_none();
         other.or_else(|| missing.renew.filter(|node| is_idle(node) && is_alone()))
     }
 
-    /// Whether a node that takes more is up to another replica of what is `wanted`.
+    /// Returns whether a datanode has space for the task's replica and no pending operation on its container.
     pub(super) fn can_take(&self, candidate: &Candidate, wanted: &Wanted) -> bool {
         candidate.room(None) >= self.room_for(wanted) && !self.in_flight.has(wanted.container.id, candidate.id)
     }
 
-    /// Bytes that have to be free where another replica is to go.
+    /// Returns the free bytes that a datanode needs to accept the task's replica.
     fn room_for(&self, wanted: &Wanted) -> u64 {
         wanted.used.saturating_add(self.scm.config.min_free_space.get())
     }
 
-    /// Has `target` make what is missing. False where nobody can be asked now.
+    /// Tells `target` to create a missing replica. Returns false if no source is available or the command was dropped.
     fn ask(
         &mut self,
         leading: Leading,
@@ -381,7 +386,7 @@ impl Replicator {
             keep_existing: !wanted.holders.iter().any(|holder| holder.node == target && holder.replica != Known::Lost),
             bytes: wanted.used,
             media: Media::from(container.replication.media) as i32,
-            // What is there goes first.
+            // A rebuild in place discards the existing replica first, so a partial result must be accepted.
             partial: missing.partial || missing.renew == Some(target),
         };
         let is_sent = self.scm.queues.send(target, leading.term, node_command::Command::Replicate(command));
@@ -400,8 +405,8 @@ impl Replicator {
         Ok(is_sent)
     }
 
-    /// Whether a container was recently opened with too few members. It then holds only blocks that were written while
-    /// a datanode was unavailable, and its first transfer is that datanode catching up.
+    /// Returns whether a container was recently opened with too few members. Such a container holds only blocks that
+    /// were written while a datanode was unavailable, so its first replication counts as that datanode catching up.
     fn was_opened_during_pause(&self, container: &Container) -> bool {
         let age_ms = self.scm.now_ms().saturating_sub(container.opened_ms);
         container.epoch == 1
@@ -413,13 +418,17 @@ impl Replicator {
         Ok(node::get(&*self.scm.log.store(), node).map_err(storage)?.as_ref().map(address))
     }
 
-    /// Whom to make a replica from: those in the target's rack first, then the least busy; nobody where all have enough to do, or the ways between racks.
+    /// Returns the datanodes from which `target` should build shard `target_shard` (0 for a full replica), the best
+    /// first. Sources in the target's rack come first, then the least busy. Returns none if all sources or their rack
+    /// uplinks are at their limit.
     pub(super) fn sources(&self, wanted: &Wanted, made: u32, target: DatanodeId) -> Vec<DatanodeId> {
         let is_shard = wanted.container.replication.scheme().is_some();
-        // What is left of a damaged shard may be needed for others, and of copies once none is whole; each window is verified.
+        // The intact parts of a corrupt shard may be needed to rebuild other shards, and the intact parts of corrupt
+        // replicas if no complete replica is left. This is safe because every checksum window is verified.
         let has_sound = |holder: &Holder| wanted.container.has(holder.node) && holder.sound().is_some();
         let takes_damaged = is_shard || !wanted.holders.iter().any(has_sound);
-        // Without sound parity the groups of a packed container are made from the lists, which must be complete.
+        // Without a readable parity shard, the packing groups are derived from the shards' block lists, which must
+        // therefore be complete.
         let is_parity = |holder: &Holder| holder.place as usize > wanted.container.replication.readable_from();
         let needs_lists = matches!(wanted.container.replication.redundancy, Redundancy::EcPacked(_))
             && !wanted.holders.iter().any(|holder| has_sound(holder) && is_parity(holder) && holder.place != made);
@@ -444,7 +453,8 @@ impl Replicator {
         ranked.into_iter().map(|(.., node)| node).collect()
     }
 
-    /// Nodes that nothing needs any more are let go; those whose time away is over are back.
+    /// Advances operational states: releases the datanodes that no container needs any more, and returns datanodes
+    /// whose maintenance has expired to service.
     async fn settle(&self, report: &Report) -> Result<()> {
         let now_ms = self.scm.now_ms();
         let can_go = |node| self.agenda.can_go(node, report);
@@ -459,10 +469,10 @@ impl Replicator {
                 Operation::EnteringMaintenance(until) if can_go(node) => Operation::InMaintenance(until),
                 _ => return None,
             };
-            tracing::info!(datanode = %node, from = operation.name(), to = next.name(), "a datanode's operation changes");
+            tracing::info!(datanode = %node, from = operation.name(), to = next.name(), "changing the operational state of a datanode");
             Some((node, operation, next))
         };
-        // As of the look: who is told to leave after it was not looked at for that.
+        // Use the states as of the check, because no container has been checked for a later request.
         let all = self.agenda.operations().iter().map(|(node, operation)| (*node, *operation));
         let nodes: Vec<_> = all.filter_map(next).collect();
         if !nodes.is_empty() {

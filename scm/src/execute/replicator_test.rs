@@ -1,4 +1,4 @@
-//! The replicator's decisions on an SCM without connections.
+//! Tests the replication manager's decisions on an SCM without network connections.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,7 +61,8 @@ fn replica(container: &Container, blocks: u64, digest: u8) -> ContainerReplicaRe
     }
 }
 
-/// An SCM that heard of datanodes from 1 on, each in the rack of that number, and of the replicas that `has` says.
+/// Returns the replication manager of an SCM whose datanodes are numbered from 1. `racks` gives each datanode's rack,
+/// and the datanodes in `holders` have reported a replica of `container`.
 fn replicator(container: &Container, racks: &[u8], has: &[u8]) -> Replicator {
     let wakeups = Arc::new(Wakeups::default());
     let log = Arc::new(LocalLog::new(wakeups.clone()));
@@ -106,11 +107,11 @@ async fn look(replicator: &Replicator) -> Survey {
 async fn nothing_is_given_up_for_a_replica_of_a_node_that_is_silent() {
     let container = container(Replication::THREE, 1..=3);
     let replicator = replicator(&container, &[1, 2, 3, 4], &[1, 2, 3, 4]);
-    assert_eq!(look(&replicator).await.remove, [(id(4), container.id)], "one too many");
+    assert_eq!(look(&replicator).await.remove, [(id(4), container.id)], "the fourth replica is excess");
     assert!(replicator.scm.seen.lock().nodes.stream_ended(id(3), 3));
     assert_eq!(look(&replicator).await.remove, []);
     let stream = replicator.scm.seen.lock().nodes.register(id(3), [1; 16], replicator.scm.env.clock.boot());
-    assert_eq!(look(&replicator).await.remove, [], "it did not tell yet");
+    assert_eq!(look(&replicator).await.remove, [], "the member has not sent its report yet");
     let all = NodeReport { full: true, containers: vec![replica(&container, 1, 9)], ..empty_report() };
     assert!(replicator.scm.take_report(id(3), stream, all));
     assert_eq!(look(&replicator).await.remove, [(id(4), container.id)]);
@@ -122,7 +123,7 @@ async fn on_the_way_round_the_closer_is_told_of_what_goes_and_of_what_may_be_emp
         (ContainerState::Closed, 5, false),
         (ContainerState::Closed, 0, true),
         (ContainerState::Deleting, 5, true),
-        // As of a node that was away meanwhile.
+        // For example, a datanode was offline while the container was deleted.
         (ContainerState::Deleted, 5, true),
     ] {
         let container = Container { state, reserved_bytes: bytes, ..container(Replication::THREE, 1..=3) };
@@ -133,7 +134,7 @@ async fn on_the_way_round_the_closer_is_told_of_what_goes_and_of_what_may_be_emp
 
 #[tokio::test]
 async fn emptiness_is_not_copied_while_others_may_know_better_and_whoever_has_it_is_asked() {
-    // With a member away, and with all that there are: their disks may be away.
+    // Test with one member lacking a replica, and with all members present, whose disks may still be offline.
     for members in [3, 2] {
         let container = container(Replication::THREE, 1..=members);
         for (blocks, copies) in [(0, 0), (1, 1)] {
@@ -151,7 +152,8 @@ async fn emptiness_is_not_copied_while_others_may_know_better_and_whoever_has_it
     }
 }
 
-/// One that was away may have what all others deleted: it must not be copied from there, nor stay.
+/// A datanode that was offline may have blocks that all others deleted. Those blocks must be neither replicated nor
+/// kept.
 #[tokio::test]
 async fn deletes_are_told_to_whoever_has_a_copy_also_where_copies_are_missing() {
     let container = container(Replication::THREE, 1..=3);
@@ -175,13 +177,13 @@ async fn a_container_of_which_only_hollow_replicas_are_left_is_missing_once_nobo
     assert!(around.basis.answered.remove(&id(3)));
     let looks = Looks { ids: Default::default(), step: 10, after: 0, copies: 0 };
     let survey = replicator.survey(around, looks).await.unwrap();
-    assert!(survey.findings.is_empty(), "the third was not heard of");
+    assert!(survey.findings.is_empty(), "the third member has not reported");
     assert_eq!(look(&replicator).await.findings[0].1.health, Some(Health::Missing));
 }
 
 #[tokio::test]
 async fn members_that_differ_are_merged_and_not_healthy() {
-    // Blocks and digest of the third member, and who may lack what others know of.
+    // Each case gives the third member's block count and digest, and the datanodes that must merge.
     for (replication, blocks, digest, behind) in [
         (Replication::THREE, 1, 9, &[][..]),
         (Replication::THREE, 1, 8, &[1, 2, 3]),
@@ -209,13 +211,13 @@ async fn a_replica_is_replaced_by_one_that_is_the_same_or_not_at_all() {
     replicator.moving.insert(container.id, moved);
     assert_eq!(look(&replicator).await.members[0].2, [4, 2, 3].map(id));
 
-    // A delete was finished while it was copied.
+    // A delete completed while the replica was being copied.
     let other = replica(&container, 1, 8);
     replicator.scm.seen.lock().replicas.report(to, None, &[(container.id, &other)]);
     let survey = look(&replicator).await;
     assert!(survey.members.is_empty() && survey.remove.is_empty());
     let behind: Vec<DatanodeId> = survey.behind.iter().map(|behind| behind.node).collect();
-    assert_eq!(behind, [1, 2, 3, 4].map(id), "it is to catch up, and the members are to take what only it has");
+    assert_eq!(behind, [1, 2, 3, 4].map(id), "the target must catch up, and the members must merge its unique data");
     let since = survey.moving[&container.id].differs_since;
     assert!(since.is_some());
     replicator.moving = survey.moving;
@@ -225,18 +227,18 @@ async fn a_replica_is_replaced_by_one_that_is_the_same_or_not_at_all() {
     replicator.moving.insert(container.id, Move { differs_since: long_ago, ..moved });
     let survey = look(&replicator).await;
     assert!(survey.moving.is_empty() && survey.members.is_empty());
-    assert_eq!(survey.remove, [], "it may hold blocks that the members lack");
+    assert_eq!(survey.remove, [], "the target may hold blocks that the members lack");
     report_merged(&replicator, &container, 1..=3, |_| replica(&container, 1, 9));
     assert_eq!(look(&replicator).await.remove, [(to, container.id)]);
 }
 
 #[tokio::test]
 async fn a_replica_that_is_being_removed_stands_in_for_none_that_is_lost() {
-    // The third lost its replica just after the fourth was told to remove one too many.
+    // Datanode 3 lost its replica just after datanode 4 was told to remove an excess replica.
     let container = container(Replication::THREE, 1..=3);
     let mut replicator = replicator(&container, &[1, 2, 3, 4, 5], &[1, 2, 4]);
     let survey = look(&replicator).await;
-    assert_eq!(survey.members[0].2, [1, 2, 4].map(id), "as long as it is there it becomes a member");
+    assert_eq!(survey.members[0].2, [1, 2, 4].map(id), "without a pending removal, the replica becomes a member");
     let now = replicator.scm.env.clock.boot();
     replicator.in_flight.add(container.id, id(4), Ask::Remove, now);
     let survey = look(&replicator).await;
@@ -250,7 +252,7 @@ async fn a_replica_that_is_being_removed_stands_in_for_none_that_is_lost() {
 #[tokio::test]
 async fn shards_that_are_made_at_the_same_time_go_to_different_racks() {
     let container = container("rs-3-2-1024k".parse().unwrap(), 1..=5);
-    // Three are left. Those that lost theirs share a rack.
+    // Three shards are left. The two datanodes that lost their shards share a rack.
     let mut replicator = replicator(&container, &[1, 2, 3, 6, 6, 7, 7, 8], &[]);
     let holder = |n: u8| {
         let digest = (n <= 3).then_some([n; 32]);
@@ -303,15 +305,19 @@ async fn copies_come_from_the_same_rack_where_they_can_and_few_from_others() {
         let ask = Ask::Copy { from: Some(id(4)), shard: None, bytes: 0, partial: false };
         replicator.in_flight.add(ContainerId::new(100 + other).unwrap(), id(5), ask, now);
     }
-    assert!(replicator.sources(&wanted, 0, id(5)).is_empty(), "the way into its rack is busy");
-    assert_eq!(replicator.sources(&wanted, 0, id(4)), [2, 1, 3].map(id), "nothing has to leave this one");
+    assert!(replicator.sources(&wanted, 0, id(5)).is_empty(), "the uplink of the target's rack is at its limit");
+    assert_eq!(
+        replicator.sources(&wanted, 0, id(4)),
+        [2, 1, 3].map(id),
+        "a source in the target's rack needs no uplink"
+    );
 }
 
 fn report(replicator: &Replicator, n: u8, report: &ContainerReplicaReport) {
     replicator.scm.seen.lock().replicas.report(id(n), None, &[(ContainerId::new(1).unwrap(), report)]);
 }
 
-/// Has datanodes report that they completed a merge of the present replicas.
+/// Makes `nodes` report that they have completed a merge of the current replicas.
 fn report_merged(
     replicator: &Replicator,
     container: &Container,

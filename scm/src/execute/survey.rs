@@ -1,4 +1,4 @@
-//! A look at containers: what each needs, and what had better be elsewhere.
+//! Checks the health of containers, and plans the repairs and replica moves that they need.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -22,12 +22,12 @@ use crate::tables::container::{self, Container, ContainerState};
 use crate::tables::container_mark::Mark;
 use crate::tables::operation::{self, Operation};
 
-/// LIMIT: replicas that had better be elsewhere, of one look.
+/// LIMIT: maximum number of move candidates that one check returns.
 const WISHES_MAX: usize = 100;
-/// A copy that has been other than the original for so long is given up. Meanwhile it is told to catch up.
+/// A move is abandoned if the new replica differs from the original for this long. Until then it is told to catch up.
 pub(super) const DIFFERS_MAX: Duration = Duration::from_secs(60);
 
-/// How the containers are, as of the last look at each.
+/// The health of all containers, each as of its last check.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Report {
     /// Containers by health. OPEN and CLOSING ones count only if they are not HEALTHY.
@@ -36,30 +36,30 @@ pub(crate) struct Report {
     pub unclosed: u64,
     /// Containers that are not HEALTHY, by cause.
     pub causes: BTreeMap<Cause, u64>,
-    /// Containers that changed since they were looked at.
+    /// Number of containers that have changed since their last check.
     pub to_look_at: u64,
-    /// Those worst off, with the copies that can be read.
+    /// The least healthy containers, each with its number of readable replicas.
     pub worst: Vec<(ContainerId, Health, usize, Option<Cause>)>,
-    /// Copies on their way.
+    /// Number of replication tasks in flight.
     pub copying: usize,
-    /// Containers with too many replicas in one place.
+    /// Number of containers with too many replicas in one failure domain.
     pub misplaced: u64,
     /// Replicas that are being moved.
     pub moving: Moves,
-    /// What still needs a node that is to leave,
+    /// For each datanode that is leaving service, the containers that still need it.
     pub needed: BTreeMap<DatanodeId, Needed>,
-    /// and the most that did at a time since it is: containers and bytes.
+    /// For each such datanode, the highest container count and bytes that `blocking` has had since the request.
     pub at_first: BTreeMap<DatanodeId, (u64, u64)>,
-    /// How often in a row copies of those in [`Needed::some`] failed.
+    /// Consecutive replication failures of the containers in [`BlockingContainers::examples`].
     pub failing: BTreeMap<ContainerId, u32>,
-    /// Whether all containers were looked at since something changed on which all depend.
+    /// Whether all containers have been checked since the last change that affects all of them.
     pub is_whole: bool,
-    /// Replicas that were moved since this member leads because their node was too full, and their bytes.
+    /// Number and bytes of the replicas that the container balancer has moved since this member became the leader.
     pub moved: (u64, u64),
 }
 
 impl Report {
-    /// Returns the number of containers of a health.
+    /// Returns the number of containers with the given health.
     pub fn count(&self, health: Health) -> u64 {
         self.counts.get(&health).copied().unwrap_or(0)
     }
@@ -84,44 +84,46 @@ impl Report {
     }
 }
 
-/// Containers that a node must not leave yet.
+/// The containers that block a datanode from leaving service.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Needed {
     pub containers: u64,
     pub bytes: u64,
-    /// Some of them.
+    /// A limited sample of the containers.
     pub some: Vec<ContainerId>,
 }
 
-/// What a look found.
+/// The findings and planned actions of one check.
 #[derive(Default)]
 pub(super) struct Survey {
-    /// Those that are not as they should be.
+    /// Containers that are not healthy or that block a datanode from leaving service.
     pub findings: Vec<(ContainerId, Finding)>,
-    /// The last container of [`Looks::step`]; none at the end of all.
+    /// The last container of this step of the full pass ([`CheckBatch::pass_step`]); `None` if the pass is complete.
     pub end: Option<u64>,
-    /// Of these, those that are CLOSED,
+    /// Number of CLOSED containers in this step.
     pub closed: u64,
-    /// and those with too many replicas in one place.
+    /// Number of containers in this step that have too many replicas in one failure domain.
     pub misplaced: u64,
+    /// New member lists, each with the epoch at which it was planned.
     pub members: Vec<(ContainerId, u32, Vec<DatanodeId>)>,
     pub remove: Vec<(DatanodeId, ContainerId)>,
     pub copy: Vec<Wanted>,
     pub close: Vec<ContainerId>,
     pub behind: Vec<Behind>,
-    /// Marks to record, each after the mark that it replaces.
+    /// Marks to store: the container, its current mark and its new mark.
     pub marks: Vec<(ContainerId, Option<Mark>, Mark)>,
-    /// For the closer: those without bytes, whose last block may have been deleted, and those that go or went and have replicas, as of a node that came back.
+    /// Containers for the closer to check. Either they look empty, so their last block may have been deleted, or they
+    /// are DELETING or DELETED and still have replicas, for example on a datanode that came back.
     pub settle: Vec<ContainerId>,
-    /// How many replicas had better be elsewhere,
+    /// Total number of replicas that should be moved.
     pub wishes: u64,
-    /// and some of these.
+    /// A random sample of those replicas, each with the reason and its current datanode.
     pub moves: Vec<(Reason, DatanodeId, Wanted)>,
-    /// Of the moves under way, those that go on.
+    /// The moves in progress that continue.
     pub moving: Moves,
 }
 
-/// What is known of one container.
+/// The observed state of one container.
 #[derive(Clone, Copy)]
 struct Facts<'a> {
     comparison: Comparison<'a>,
@@ -139,59 +141,60 @@ struct Verdict {
     live: usize,
 }
 
-/// Why a replica is moved; what matters more comes first.
+/// The reason for moving a replica, in order of decreasing priority.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Reason {
-    /// Too many others are in its place.
+    /// Too many replicas of the container share a failure domain.
     Crowded,
-    /// Its node is fuller than others.
+    /// The replica's datanode is fuller than the others.
     Full,
 }
 
-/// A replica on its way to another node.
+/// A replica that is being moved to another datanode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Move {
     pub reason: Reason,
     pub from: DatanodeId,
     pub to: DatanodeId,
     pub bytes: u64,
-    /// Since when the copy has been there and other than the original, by the clock that runs since the machine started.
+    /// When the new replica was first seen to differ from the original, on the boot clock.
     pub differs_since: Option<Duration>,
 }
 
-/// Of each container one replica at a time.
+/// The moves in progress. Only one replica of a container moves at a time.
 pub(crate) type Moves = BTreeMap<ContainerId, Move>;
 
-/// A container that needs replicas, or has one in the wrong place.
+/// A container that needs new replicas, or that has a replica to move.
 pub(super) struct Wanted {
     pub container: Container,
     pub holders: Vec<Holder>,
     pub missing: Vec<Missing>,
-    /// A datanode whose replica is catching up, which is cheaper than a copy.
+    /// A datanode whose replica is catching up, which is cheaper than creating a new replica.
     pub update: Option<DatanodeId>,
-    /// Datanodes whose replica may hold unique data and must not make way for a copy.
+    /// Datanodes whose replica may hold unique data and must not be overwritten by a new replica.
     pub kept: Vec<DatanodeId>,
     pub sound: usize,
     pub spare: usize,
     pub used: u64,
 }
 
-/// What a look needs to know besides containers.
+/// The cluster state that a check needs besides the containers.
 pub(super) struct Surroundings {
     now: Duration,
     pub basis: Basis,
-    /// Those that can take replicas, and where they stand.
+    /// The topology location of each datanode that can accept replicas.
     places: HashMap<DatanodeId, Place>,
     extent: Extent,
-    /// Those that are too full.
+    /// Datanodes whose utilization is above the balancer's threshold.
     full: BTreeSet<DatanodeId>,
-    /// Those that do not speak now: what they told may have changed, and nothing is given up on the strength of it.
+    /// Datanodes that are disconnected or have not completed a full report on their current stream. Their reports may
+    /// be outdated, so no replica is removed in reliance on them.
     silent: BTreeSet<DatanodeId>,
-    /// Replicas that are being moved,
+    /// Replicas that are being moved.
     pub moving: Moves,
-    /// and removed: these count for nothing any more.
+    /// Replicas that are being removed, and therefore no longer count.
     pub removing: BTreeSet<(ContainerId, DatanodeId)>,
-    /// Containers whose replicas needed a merge at the previous look.
+    /// Containers whose replicas needed a merge at the previous check.
     pub differed: BTreeSet<ContainerId>,
     /// Whether delete transactions are in flight.
     is_deleting: bool,
@@ -230,7 +233,7 @@ impl Surroundings {
         self.basis.operations.get(node).copied().unwrap_or_default()
     }
 
-    /// Which member had better be elsewhere, if any.
+    /// Returns a member whose replica should be moved, with the reason.
     fn unwanted(&self, container: &Container) -> Option<(Reason, DatanodeId)> {
         let places = container.members.iter().map(|node| self.places.get(node).copied());
         if let Some(places) = places.collect::<Option<Vec<Place>>>()
@@ -242,7 +245,7 @@ impl Surroundings {
     }
 }
 
-/// Looks at containers. Waits for the disk.
+/// Checks a batch of containers. Blocks on disk I/O.
 pub(super) fn survey(scm: &Scm, around: &Surroundings, looks: &Looks) -> Result<Survey> {
     let store = scm.log.store();
     let (mut found, mut last) = (Survey::default(), looks.after);
@@ -264,7 +267,8 @@ pub(super) fn survey(scm: &Scm, around: &Surroundings, looks: &Looks) -> Result<
     Ok(found)
 }
 
-/// A replica is being moved: once the new one is there, and the same, it takes the place of the other.
+/// Advances a move. Once the new replica exists and is identical to the original, its datanode replaces the source as a
+/// member.
 fn go_on(
     found: &mut Survey,
     moved: Move,
@@ -286,7 +290,8 @@ fn go_on(
         planned.remove.clear();
         return;
     }
-    // Deletes that were finished while it was copied are known to members only: were these moved one after the other, nobody would know of them any more.
+    // Only the members know of deletes that completed during the copy. If each member were replaced in turn by a
+    // replica that has not caught up, those deletes would be lost.
     let differs_since = copy.map(|_| moved.differs_since.unwrap_or(now));
     if differs_since.is_some_and(|since| now.saturating_sub(since) >= DIFFERS_MAX) {
         return;
@@ -294,13 +299,14 @@ fn go_on(
     if copy.is_some() {
         found.behind.extend(Behind::of(comparison, to));
     }
-    // Not one too many.
+    // The move's target is not an excess replica.
     planned.remove.retain(|node| *node != to);
     found.moving.insert(container.id, Move { differs_since, ..moved });
 }
 
 impl Survey {
-    /// Plans a container. True where too many of its replicas are in one place.
+    /// Checks one container and records its planned actions. Returns true if too many of its replicas are in one
+    /// failure domain.
     fn look_at(&mut self, scm: &Scm, around: &Surroundings, container: Container) -> bool {
         if container.state >= ContainerState::Deleting {
             if scm.seen.lock().replicas.get(container.id).next().is_some() {
@@ -308,7 +314,7 @@ impl Survey {
             }
             return false;
         }
-        // ORDER: one hold for both, or the plan could remove a replica that the comparison has not seen.
+        // ORDER: read both under one lock, or the plan could remove a replica that the comparison has not seen.
         let seen = scm.seen.lock();
         let (holders, used) = holders_in(&seen, &container, around);
         let replicas = observe(&seen, container.id, &around.basis.stale);
@@ -354,7 +360,7 @@ impl Survey {
         let awaits_member = holders.iter().any(is_awaited);
         let mut review = marks::review(comparison, awaits_member);
         if review.went_back && container.replication.scheme().is_some() {
-            // Shards of a lost block may be enough again once another datanode returns.
+            // If another datanode returns, the remaining shards of a lost block may be enough to rebuild it.
             planned.remove.clear();
             planned.missing.iter_mut().for_each(|missing| missing.renew = None);
         }
@@ -416,7 +422,7 @@ impl Survey {
         Verdict { health, cause, live: available.live.min(planned.sound) }
     }
 
-    /// Notes the health of an OPEN or CLOSING container. It has to close before a member can leave.
+    /// Records the health of an OPEN or CLOSING container. The container must close before a member can leave service.
     fn note_unclosed(&mut self, around: &Surroundings, facts: Facts<'_>) {
         let container = facts.comparison.container;
         let leaving = container.members.iter().filter(|node| around.operation(node) != Operation::InService);
@@ -427,14 +433,15 @@ impl Survey {
         let update = marks::review(facts.comparison, true).update;
         self.marks.extend(update.map(|mark| (container.id, container.mark.clone(), mark)));
         let available = availability(container, facts.holders, &around.basis.stale);
-        // Nobody reads a packed container before it is closed: its source still has the blocks.
+        // A packed container is not read before it is closed, because its source still has the blocks.
         let is_read =
             container.may_have_blocks() && !matches!(container.replication.redundancy, Redundancy::EcPacked(_));
         let health = Some(available.health).filter(|health| is_read && *health != Health::Healthy);
         self.hold(facts, health, available, needs);
     }
 
-    /// Notes a container that has only empty placeholders. A member that has not reported may still have its blocks.
+    /// Records a container that has only placeholder replicas. A member that has not reported may still have its
+    /// blocks.
     fn note_void(&mut self, around: &Surroundings, facts: Facts<'_>) {
         let container = facts.comparison.container;
         let is_awaited = |node: &&DatanodeId| {
@@ -450,7 +457,7 @@ impl Survey {
         self.hold(facts, health, available, awaited.into_iter().filter(leaves).collect());
     }
 
-    /// Notes a container for which no repair is possible now. `needs` cannot leave before that changes.
+    /// Records a container that cannot be repaired now. `needed_nodes` cannot leave service until that changes.
     fn hold(&mut self, facts: Facts<'_>, health: Option<Health>, available: Availability, needs: Vec<DatanodeId>) {
         let container = facts.comparison.container;
         if health.is_some() || !needs.is_empty() {
@@ -476,7 +483,7 @@ impl Survey {
         draw: impl Fn(u64) -> u64,
     ) {
         self.wishes += 1;
-        // Some of all, each as likely as any other: the first might be those that nobody can take.
+        // Keep a uniform random sample (reservoir sampling), because the first candidates may have no possible target.
         let at = match self.moves.len() {
             WISHES_MAX => draw(self.wishes) as usize,
             count => count,
@@ -532,14 +539,15 @@ impl Survey {
     }
 }
 
-/// Whether nobody knows what was in a container: a disk that is away may have it. Then emptiness must not be copied, or the copies would seem to know.
+/// Returns whether all reported replicas of a container are placeholders. An offline disk may still have the data, so
+/// the placeholders must not be replicated: the new replicas would make the container look legitimately empty.
 pub(super) fn is_void(scm: &Scm, container: &Container) -> bool {
     let seen = scm.seen.lock();
     let mut here = seen.replicas.get(container.id).peekable();
     here.peek().is_some() && here.all(|(_, replica)| replica.is_hollow())
 }
 
-/// Who has a container or should, and its bytes.
+/// Returns the datanodes that hold or should hold a replica of a container, and the bytes of its largest replica.
 pub(super) fn holders(scm: &Scm, container: &Container, around: &Surroundings) -> (Vec<Holder>, u64) {
     holders_in(&scm.seen.lock(), container, around)
 }
@@ -555,7 +563,7 @@ fn holders_in(seen: &Seen, container: &Container, around: &Surroundings) -> (Vec
             _ if around.silent.contains(&node) => Known::Awaited,
             true if was_written => Known::Lost,
             _ if around.removing.contains(&(container.id, node)) => Known::Lost,
-            // A packed shard that went back in time is rebuilt like a damaged one.
+            // A packed shard that was rolled back is rebuilt like a corrupt one.
             _ if marks::is_short(container, place, replica.blocks()) => Known::Reported(ReplicaState::Unhealthy, None),
             _ => Known::Reported(replica.state(), replica.digest().copied()),
         };

@@ -1,4 +1,4 @@
-//! Which nodes can take replicas in a turn, and which of them takes one.
+//! Chooses the target datanodes for new replicas in one iteration of the replication manager.
 
 use std::collections::HashMap;
 
@@ -8,10 +8,11 @@ use super::in_flight::InFlight;
 use crate::plan::placement::Candidate;
 use crate::plan::spread::Place;
 
-/// So many of those that can take a replica are compared. Of a thousand, some hundred have one that is nearly as good as the best.
+/// Maximum number of eligible datanodes to compare. A sample of 100 out of 1,000 contains one that is nearly as good as
+/// the best.
 const COMPARED_MAX: usize = 100;
 
-/// All nodes, with those that can take more.
+/// All candidate datanodes, and the subset that can accept more replication tasks.
 pub(super) struct Targets {
     pub nodes: Vec<Candidate>,
     by_id: HashMap<DatanodeId, usize>,
@@ -25,7 +26,7 @@ impl Targets {
         Self { by_id: nodes.iter().map(|node| node.id).zip(0..).collect(), free, nodes }
     }
 
-    /// Copies that could begin, as far as their number is bounded.
+    /// Returns how many more replication tasks the datanodes can accept, ignoring the limit on bytes.
     pub fn room(&self, in_flight: &InFlight) -> usize {
         self.free.iter().map(|at| in_flight.to(self.nodes[*at].id).room()).sum()
     }
@@ -34,12 +35,13 @@ impl Targets {
         self.by_id.get(&node).map(|at| &self.nodes[*at])
     }
 
-    /// Where a node stands.
+    /// Returns a datanode's location in the topology.
     pub fn place(&self, node: DatanodeId) -> Option<Place> {
         self.get(node).map(|node| node.place)
     }
 
-    /// Of those that can take more and `fit`, the one that ranks first. `draw(n)` gives a random number below `n`.
+    /// Returns the available datanode with the lowest `rank` that `is_eligible` accepts. `random_below(n)` must return
+    /// a random number below `n`.
     pub fn best<R: Ord>(
         &self,
         draw: impl Fn(u64) -> u64,
@@ -52,14 +54,14 @@ impl Targets {
         nodes.filter(|node| fits(node)).take(COMPARED_MAX).min_by_key(|node| rank(node)).map(|node| node.id)
     }
 
-    /// A node was asked to make a replica.
+    /// Marks a datanode as unavailable if the task that it was just sent has brought it to its limit.
     pub fn asked(&mut self, node: DatanodeId, in_flight: &InFlight) {
         if in_flight.to(node).is_full() {
             self.free.retain(|at| self.nodes[*at].id != node);
         }
     }
 
-    /// Whether nobody takes any more.
+    /// Returns whether no datanode can accept another task.
     pub fn is_exhausted(&self) -> bool {
         self.free.is_empty()
     }

@@ -1,4 +1,5 @@
-//! Keeps up with what admins say of where datanodes stand. What cannot be read leaves what was known.
+//! Refreshes the network topology from the configured table or script. If a refresh fails, the previous topology stays
+//! in use.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,10 +16,10 @@ use crate::scm::{Scm, storage};
 use crate::tables::node;
 
 const INTERVAL: Duration = Duration::from_secs(5);
-/// LIMIT: for a program to answer; then it is killed.
+/// LIMIT: timeout of the topology script, after which it is killed.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Runs until shutdown, where there is anything to ask.
+/// Runs until shutdown. Returns immediately if neither a table nor a script is configured.
 pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
     if scm.config.topology_table.is_none() && scm.config.topology_script.is_none() {
         return;
@@ -29,7 +30,7 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
             if let Err(error) = look(&scm, &mut asked).await {
                 static LIMIT: RateLimit = RateLimit::every_ms(60_000);
                 if let Some(held_back) = LIMIT.pass() {
-                    tracing::warn!(%error, held_back, "where datanodes stand is not known anew");
+                    tracing::warn!(%error, held_back, "failed to refresh the topology; keeping the previous one");
                 }
             }
             tokio::time::sleep(INTERVAL).await;
@@ -38,13 +39,13 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(looking).await;
 }
 
-/// Takes in the table, or the program's answers where there are other names than those that it was `asked` for last.
+/// Reloads the table, or runs the script if the datanodes' host names differ from the `resolved_names` of its last run.
 async fn look(scm: &Arc<Scm>, asked: &mut Vec<String>) -> Result<()> {
     let topology = match (&scm.config.topology_table, &scm.config.topology_script) {
         (Some(path), _) => {
             let (reader, path) = (scm.clone(), path.clone());
             let reading = tokio::task::spawn_blocking(move || read(&reader, &path));
-            reading.await.map_err(|error| Error::internal(format!("a look at the topology: {error}")))??
+            reading.await.map_err(|error| Error::internal(format!("failed to read the topology table: {error}")))??
         }
         (None, Some(program)) => {
             let known = node::all(&*scm.log.store()).map_err(storage)?;
@@ -61,9 +62,10 @@ async fn look(scm: &Arc<Scm>, asked: &mut Vec<String>) -> Result<()> {
         (None, None) => return Ok(()),
     };
     if *scm.topology.lock() != topology {
-        tracing::info!("where datanodes stand has changed");
+        tracing::info!("the topology has changed");
         let nodes = node::all(&*scm.log.store()).map_err(storage)?;
-        // ORDER: as at registrations, so that a node that comes meanwhile stands where it is said now.
+        // ORDER: lock in the same order as registration, so that a datanode that registers concurrently gets its new
+        // location.
         let mut known = scm.topology.lock();
         let mut seen = scm.seen.lock();
         *known = topology;
@@ -72,24 +74,30 @@ async fn look(scm: &Arc<Scm>, asked: &mut Vec<String>) -> Result<()> {
     Ok(())
 }
 
-/// Reads a table. Waits for the disk.
+/// Reads a topology table. Blocks on disk I/O.
 fn read(scm: &Scm, path: &Path) -> Result<Topology> {
     let bytes = scm.env.disk.read(path).map_err(|error| unreadable(path, &error))?;
     Topology::parse(&String::from_utf8_lossy(&bytes)).map_err(|error| error.context(path.display()))
 }
 
 fn unreadable(path: &Path, error: &std::io::Error) -> Error {
-    Error::new(ErrorCode::Unavailable, format!("`{}`: {error}", path.display()))
+    Error::new(ErrorCode::Unavailable, format!("failed to get the topology from `{}`: {error}", path.display()))
 }
 
-/// Asks a program for the places of `names`: a line for each.
+/// Runs the topology script with `names` as its arguments. The script must print one location per name, each on its own
+/// line.
 async fn ask(program: &Path, names: &[String], patience: Duration) -> Result<Topology> {
     let output = timeout(patience, Command::new(program).args(names).kill_on_drop(true).output()).await;
     let output = output.unwrap_or_else(|late| Err(late.into())).map_err(|error| unreadable(program, &error))?;
     let answer = String::from_utf8_lossy(&output.stdout);
     let count = answer.lines().count();
     if !output.status.success() || count != names.len() {
-        let text = format!("`{}`: {}, {count} lines for {} names", program.display(), output.status, names.len());
+        let text = format!(
+            "topology script `{}` failed ({}) or gave wrong output: {count} lines for {} names",
+            program.display(),
+            output.status,
+            names.len()
+        );
         return Err(Error::new(ErrorCode::Unavailable, text));
     }
     let table: String = names.iter().zip(answer.lines()).map(|(name, line)| format!("{name} {line}\n")).collect();
@@ -107,7 +115,7 @@ mod tests {
             ask(Path::new(program), &names, patience).await.unwrap_err().message
         };
         ask(Path::new("echo"), &["/r1".to_owned()], PATIENCE).await.unwrap();
-        // It says what it is given, all in one line.
+        // `echo` prints all its arguments on one line.
         assert!(refused("echo", &["/r1", "/r2 m3"], PATIENCE).await.contains("1 lines for 2 names"));
         assert!(refused("false", &["/r1"], PATIENCE).await.contains("exit status: 1"));
         assert!(refused("/nowhere/program", &["/r1"], PATIENCE).await.contains("/nowhere/program"));

@@ -1,11 +1,12 @@
-//! Containers, and an index of those that are not settled.
+//! Container records, and an index of the active containers: the ones that still await a state change or packing.
 //!
 //! ```text
-//!            spent (reserved bytes or local ids)          all members
+//!            spent (reserved bytes or local IDs)          all members
 //!  OPEN ───────────────▶ OPEN, spent ─────▶ CLOSING ─────────────────▶ CLOSED ──▶ DELETING ──▶ DELETED
 //!    └── a member failed, restarted or died ───▲          report CLOSED
 //! ```
-//! A spent container hands out no more blocks, but stays OPEN until those it handed out are written or no longer can be.
+//! A spent container allocates no more blocks, but stays OPEN until its allocated blocks are written or can no longer
+//! be written.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,23 +21,23 @@ use prost::Message;
 use super::container_mark::Mark;
 use super::{corrupt, number};
 
-/// Container id (8 bytes) → [`Container`].
+/// Container ID (8 bytes) → [`Container`].
 pub const CONTAINERS: Table = Table("container");
-/// Phase (1 byte) ‖ replication (1 byte) ‖ container id (8 bytes) → nothing. Settled containers are not in it.
+/// Phase (1 byte) ‖ replication (1 byte) ‖ container ID (8 bytes) → empty value. Contains only active containers.
 pub const ACTIVE: Table = Table("container_active");
 
-/// A container's state. It only ever moves to a later one.
+/// A container's state. It only moves forward, in the order of the variants.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum ContainerState {
-    /// Takes blocks.
+    /// The container accepts writes.
     Open = 1,
-    /// Takes no more blocks; its replicas are being closed.
+    /// The container allocates no more blocks, and its replicas are being closed.
     Closing = 2,
-    /// All members of its last epoch closed their replica, but for those that are lost.
+    /// All members of the last epoch have closed their replica, except for lost members.
     Closed = 3,
-    /// Its replicas are being removed.
+    /// The container's replicas are being removed.
     Deleting = 4,
-    /// Gone; the record stays so that its id says so.
+    /// All replicas are removed. The record is kept, so that the ID is still recognized as deleted.
     Deleted = 5,
 }
 
@@ -44,7 +45,7 @@ impl ContainerState {
     /// Every state, in order.
     pub const ALL: [Self; 5] = [Self::Open, Self::Closing, Self::Closed, Self::Deleting, Self::Deleted];
 
-    /// Ozone's word for it.
+    /// Returns Ozone's name for the state.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Open => "OPEN",
@@ -62,48 +63,50 @@ impl fmt::Display for ContainerState {
     }
 }
 
-/// The parts of the index.
+/// The partitions of the index of active containers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Phase {
-    /// OPEN, with room for more blocks.
+    /// OPEN, with space for more blocks.
     Filling = 1,
-    /// OPEN and spent.
+    /// OPEN, but all its bytes are reserved or all its local IDs are allocated.
     Spent = 2,
-    /// CLOSING.
+    /// In state CLOSING.
     Closing = 3,
-    /// DELETING.
+    /// In state DELETING.
     Deleting = 4,
-    /// CLOSED, with copies of small blocks that are to be packed once they have rested.
+    /// CLOSED, with replicated small blocks that are packed once the container has been idle long enough.
     Resting = 5,
 }
 
-/// A container's record: what is decided, never what is observed.
+/// A container's record. It holds only state that the SCM has decided; the observed state of replicas is kept in
+/// memory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Container {
-    /// Its id.
+    /// The container's ID.
     pub id: ContainerId,
-    /// Its state.
+    /// The container's life cycle state.
     pub state: ContainerState,
-    /// How many replicas it should have.
+    /// The replication or erasure coding scheme, which determines the number of replicas.
     pub replication: Replication,
-    /// Number of its membership, from 1; grows whenever a member is dropped.
+    /// Version of the membership. Starts at 1 and increases whenever the members change.
     pub epoch: u32,
-    /// Who holds it under this epoch, in pipeline order.
+    /// The member datanodes of this epoch, in pipeline order.
     pub members: Vec<DatanodeId>,
-    /// Bytes that its allocated blocks are expected to take on a replica.
+    /// Bytes that the allocated blocks are expected to take on one replica.
     pub reserved_bytes: u64,
-    /// The next block's local number, from 1; all below were handed out.
+    /// Local ID of the next block. Starts at 1; all lower IDs have been allocated.
     pub next_local: u32,
-    /// UTC milliseconds.
+    /// When the container was opened, in UTC milliseconds.
     pub opened_ms: u64,
-    /// When it handed out its last block; 0 = it has room. Once it is DELETING, when that began.
+    /// When the container became spent, in UTC milliseconds; 0 if it still has space. From DELETING on, the time at
+    /// which deletion began.
     pub spent_ms: u64,
     /// Whether a member reported a block, or the container is closed. Otherwise it may not exist on any datanode.
     pub reported: bool,
-    /// Whether this `EC-SMALL` container holds large blocks, written while too few datanodes were available for
-    /// shards. Such blocks do not fit a packing group, so the container keeps its full copies.
+    /// Whether this `EC-SMALL` container holds large blocks, written while too few datanodes were available for shards.
+    /// Such blocks do not fit a packing group, so the container keeps its full replicas.
     pub large_blocks: bool,
-    /// What its members are known to have held; `None` if that is not known.
+    /// The high-water mark of the members' contents; `None` if it is unknown.
     pub mark: Option<Mark>,
 }
 
@@ -134,23 +137,24 @@ struct Stored {
 }
 
 impl Container {
-    /// Whether the container may have live blocks, judged by its record alone.
+    /// Returns whether the container may have live blocks, based on its record alone.
     pub fn may_have_blocks(&self) -> bool {
         let is_packed = matches!(self.replication.redundancy, Redundancy::EcPacked(_));
         self.mark.as_ref().map_or(self.reported, |mark| mark.blocks > 0 || is_packed)
     }
 
-    /// Whether `node` is a member.
+    /// Returns whether `node` is a member.
     pub fn has(&self, node: DatanodeId) -> bool {
         self.members.contains(&node)
     }
 
-    /// The place of `node` among the members, from 1: the shard that it is for, where there are any. 0 where it is none of them.
+    /// Returns the 1-based position of `node` among the members, or 0 if it is not a member. With erasure coding, this
+    /// is the number of its shard.
     pub fn place(&self, node: DatanodeId) -> u32 {
         self.members.iter().position(|member| *member == node).map_or(0, |at| at as u32 + 1)
     }
 
-    /// Local numbers not handed out yet.
+    /// Returns the number of local IDs that are not yet allocated.
     pub const fn locals_left(&self) -> u32 {
         (LOCAL_MAX + 1).saturating_sub(self.next_local)
     }
@@ -161,7 +165,7 @@ impl Container {
         self.phase() == Some(Phase::Spent) && self.locals_left() > 0 && !is_packed
     }
 
-    /// Its replicas are to be removed from now on.
+    /// Returns a copy of the record in state DELETING.
     pub(crate) fn begin_to_delete(&self, now_ms: u64) -> Self {
         Self { state: ContainerState::Deleting, spent_ms: now_ms.max(1), ..self.clone() }
     }
@@ -206,13 +210,13 @@ impl Container {
 
     pub(crate) fn decode(key: &[u8], value: &[u8]) -> Result<Self> {
         let wrong = |detail: &dyn fmt::Display| corrupt(CONTAINERS, detail);
-        let id = ContainerId::new(number(CONTAINERS, key)?).ok_or_else(|| wrong(&"container id"))?;
+        let id = ContainerId::new(number(CONTAINERS, key)?).ok_or_else(|| wrong(&"invalid container ID"))?;
         let stored = Stored::decode(value).map_err(|e| wrong(&e))?;
         let state = ContainerState::ALL.into_iter().find(|state| *state as u32 == stored.state);
         let members = stored.members.iter().map(|id| DatanodeId::from_slice(id));
         Ok(Self {
             id,
-            state: state.ok_or_else(|| wrong(&format!("state {}", stored.state)))?,
+            state: state.ok_or_else(|| wrong(&format!("unknown state {}", stored.state)))?,
             replication: Replication::from_number(stored.replication).map_err(|e| wrong(&e))?,
             epoch: stored.epoch,
             members: members.collect::<ozone_common::Result<_>>().map_err(|e| wrong(&e))?,
@@ -226,7 +230,7 @@ impl Container {
         })
     }
 
-    /// Writes the record and keeps the index in step; `before` is what the table holds now.
+    /// Writes the record and updates the index. `before` must be the currently stored record.
     pub(crate) fn put(&self, batch: &mut Batch, before: Option<&Container>) {
         let old = before.and_then(Container::active_key);
         let new = self.active_key();
@@ -242,16 +246,19 @@ impl Container {
     }
 }
 
-/// One container.
+/// Returns a container's record.
 pub fn get(view: &dyn Read, id: ContainerId) -> Result<Option<Container>> {
     let key = id.get().to_be_bytes();
     view.get(CONTAINERS, &key)?.map(|value| Container::decode(&key, &value)).transpose()
 }
 
-/// LIMIT: records read together.
+/// LIMIT: maximum number of records to read in one batch.
 const READ_MAX: usize = 1000;
 
-/// These containers, with their records where they have one. Read together, which costs half of one by one: a record may be as old as the first of its thousand.
+/// Returns each of `ids` with its record, if it has one.
+///
+/// The records are read in batches, which costs half as much as single reads. A record may therefore be as old as the
+/// start of its batch.
 pub fn each<'a>(
     view: &'a dyn Read,
     ids: &'a [ContainerId],
@@ -271,14 +278,14 @@ pub fn each<'a>(
     ids.chunks(READ_MAX).flat_map(read)
 }
 
-/// All containers after `after`, in order of id.
+/// Returns all containers whose ID is greater than `after`, in ID order.
 pub fn scan(view: &dyn Read, after: u64) -> Result<impl Iterator<Item = Result<Container>> + '_> {
     let key = after.to_be_bytes();
     let rows = view.scan(CONTAINERS, Bound::Excluded(&key), Bound::Unbounded, ozone_kvstore::Direction::Forward)?;
     Ok(rows.map(|row| row.and_then(|(key, value)| Container::decode(&key, &value))))
 }
 
-/// The containers of a phase, of one replication or all.
+/// Returns the containers in a phase, optionally only of one replication.
 pub fn in_phase(view: &dyn Read, phase: Phase, replication: Option<Replication>) -> Result<Vec<Container>> {
     let mut prefix = vec![phase as u8];
     prefix.extend(replication.map(|replication| replication.number() as u8));
@@ -286,22 +293,22 @@ pub fn in_phase(view: &dyn Read, phase: Phase, replication: Option<Replication>)
     for row in view.scan_prefix(ACTIVE, &prefix, Bound::Unbounded)? {
         let (key, _) = row?;
         let id = key.get(2..).map(|id| number(ACTIVE, id)).transpose()?.and_then(ContainerId::new);
-        ids.push(id.ok_or_else(|| corrupt(ACTIVE, "key without a container id"))?);
+        ids.push(id.ok_or_else(|| corrupt(ACTIVE, "the key has no container ID"))?);
     }
     let record = |found: Result<(ContainerId, Option<Container>)>| {
         let (id, container) = found?;
-        container.ok_or_else(|| corrupt(ACTIVE, format!("container {id} has no record")))
+        container.ok_or_else(|| corrupt(ACTIVE, format!("container {id} is indexed, but its record was not found")))
     };
     each(view, &ids).map(record).collect()
 }
 
-/// How many containers are in a phase, of one replication. Reads the index only.
+/// Returns the number of containers of one replication in a phase. Reads only the index.
 pub fn count(view: &dyn Read, phase: Phase, replication: Replication) -> Result<usize> {
     let prefix = [phase as u8, replication.number() as u8];
     view.scan_prefix(ACTIVE, &prefix, Bound::Unbounded)?.try_fold(0, |count, row| row.map(|_| count + 1))
 }
 
-/// How many containers are in each phase but those that rest. Reads the index only.
+/// Returns the number of containers in each phase except [`Phase::AwaitingPacking`]. Reads only the index.
 pub fn count_phases(view: &dyn Read) -> Result<BTreeMap<Phase, u64>> {
     let count = |phase: Phase| {
         let mut rows = view.scan_prefix(ACTIVE, &[phase as u8], Bound::Unbounded)?;
@@ -310,7 +317,7 @@ pub fn count_phases(view: &dyn Read) -> Result<BTreeMap<Phase, u64>> {
     [Phase::Filling, Phase::Spent, Phase::Closing, Phase::Deleting].into_iter().map(count).collect()
 }
 
-/// Every entry of the index, for checks.
+/// Returns every key of the index, for the invariant checks.
 pub(crate) fn active_keys(view: &dyn Read) -> Result<Vec<Bytes>> {
     view.scan_prefix(ACTIVE, b"", Bound::Unbounded)?.map(|row| row.map(|(key, _)| key)).collect()
 }

@@ -2,25 +2,26 @@
 
 use prost::Message;
 
-/// What all members of a container are known to have held. Replicas below the mark went back in time.
+/// The contents that all members of a container are known to have held. A replica below the mark has been rolled back.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Mark {
-    /// Live blocks.
+    /// Number of live blocks.
     #[prost(uint32, tag = "1")]
     pub blocks: u32,
-    /// Block ids with a tombstone.
+    /// Number of block IDs with a tombstone.
     #[prost(uint32, tag = "2")]
     pub deleted: u32,
-    /// The mark was taken from closed replicas. Otherwise more blocks may have been written after it.
+    /// Whether the mark was taken from closed replicas. If not, more blocks may have been written after it.
     #[prost(bool, tag = "3")]
     pub is_final: bool,
-    /// Blocks are missing from all replicas. This stays set until they return or an admin accepts the loss.
+    /// Whether blocks are missing from all replicas. This stays set until they return or an admin accepts the loss.
     #[prost(bool, tag = "4")]
     pub is_lost: bool,
     /// For a packed container, the number of blocks of each shard. These never change.
     #[prost(uint32, repeated, tag = "5")]
     pub shards: Vec<u32>,
-    /// While `is_lost`, the live blocks that the members hold. When deletes lower this, `blocks` falls with it.
+    /// While `is_lost` is set, the number of live blocks that the members hold. When deletes lower this number,
+    /// `blocks` is lowered by the same amount.
     #[prost(uint32, tag = "6")]
     pub held: u32,
 }

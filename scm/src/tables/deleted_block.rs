@@ -14,18 +14,18 @@ pub const DELETED_BLOCKS: Table = Table("deleted_block");
 /// Consecutive blocks of one container.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Range {
-    /// The first block's local number.
+    /// Local ID of the first block.
     pub first: u32,
-    /// How many.
+    /// Number of blocks.
     pub count: u32,
 }
 
-/// Blocks to delete, taken over from the OM as one transaction.
+/// A delete transaction: the blocks of one delete request from the OM.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Deletion {
-    /// Its number; grows in the order of taking over.
+    /// The transaction number, which increases in the order in which requests are accepted.
     pub transaction: u64,
-    /// What to delete, per container, each container once.
+    /// The block ranges to delete, by container. Each container appears once.
     pub containers: Vec<(ContainerId, Vec<Range>)>,
 }
 
@@ -39,7 +39,7 @@ struct Stored {
 struct StoredContainer {
     #[prost(uint64, tag = "1")]
     container: u64,
-    /// First and count, alternating.
+    /// Pairs of first local ID and count, flattened.
     #[prost(uint32, repeated, tag = "2")]
     ranges: Vec<u32>,
 }
@@ -53,13 +53,13 @@ impl StoredContainer {
     fn ranges(&self, table: Table) -> Result<Vec<Range>> {
         let (pairs, odd) = self.ranges.as_chunks::<2>();
         if !odd.is_empty() {
-            return Err(corrupt(table, "odd number of range parts"));
+            return Err(corrupt(table, "the range list has an odd number of values"));
         }
         Ok(pairs.iter().map(|[first, count]| Range { first: *first, count: *count }).collect())
     }
 }
 
-/// Blocks of one container, as a row of another table has them.
+/// Encodes the block ranges of one container as a value for another table.
 pub(super) fn encode_ranges(container: ContainerId, ranges: &[Range]) -> Vec<u8> {
     StoredContainer::new(container, ranges).encode_to_vec()
 }
@@ -77,7 +77,8 @@ impl Deletion {
     pub(crate) fn decode(key: &[u8], value: &[u8]) -> Result<Self> {
         let stored = Stored::decode(value).map_err(|e| corrupt(DELETED_BLOCKS, e))?;
         let one = |stored: StoredContainer| {
-            let id = ContainerId::new(stored.container).ok_or_else(|| corrupt(DELETED_BLOCKS, "container id"))?;
+            let id =
+                ContainerId::new(stored.container).ok_or_else(|| corrupt(DELETED_BLOCKS, "invalid container ID"))?;
             Ok((id, stored.ranges(DELETED_BLOCKS)?))
         };
         Ok(Self {
@@ -95,13 +96,13 @@ pub(crate) fn remove(batch: &mut Batch, transaction: u64) {
     batch.delete(DELETED_BLOCKS, transaction.to_be_bytes().to_vec());
 }
 
-/// One transaction.
+/// Returns a delete transaction.
 pub fn get(view: &dyn Read, transaction: u64) -> Result<Option<Deletion>> {
     let key = transaction.to_be_bytes();
     view.get(DELETED_BLOCKS, &key)?.map(|value| Deletion::decode(&key, &value)).transpose()
 }
 
-/// Transactions after `after`, in order.
+/// Returns the transactions after `after`, in order.
 pub fn scan(view: &dyn Read, after: u64) -> Result<impl Iterator<Item = Result<Deletion>> + '_> {
     let key = after.to_be_bytes();
     let rows = view.scan(DELETED_BLOCKS, Bound::Excluded(&key), Bound::Unbounded, Direction::Forward)?;

@@ -17,7 +17,7 @@ use super::sequence::SEQUENCES;
 pub const TIMELINE: Timeline = Timeline(SEQUENCES);
 
 const OM_MARK: &[u8] = b"om_mark";
-/// Followed by the datanode's id.
+/// Key prefix of a datanode's mark, followed by the datanode's ID.
 const DATANODE_PREFIX: &[u8] = b"datanode/";
 
 /// Returns the latest mark of the OM that the SCM has stored.
@@ -29,19 +29,19 @@ pub(crate) fn put_om(batch: &mut Batch, mark: Mark) {
     mark.put(batch, SEQUENCES, OM_MARK);
 }
 
-/// How far a datanode's files had advanced.
+/// The high-water mark of a datanode's files.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct NodeMark {
-    /// The run of the datanode's process that reported `saves`.
+    /// Identifies the run of the datanode's process that reported `saves`.
     #[prost(bytes = "bytes", tag = "1")]
     pub incarnation: Bytes,
-    /// How many times the datanode had stored marks.
+    /// Number of times that the datanode had stored marks.
     #[prost(uint64, tag = "2")]
     pub saves: u64,
     /// When the datanode was found to have started on older files, in UTC milliseconds; 0 if it was not.
     #[prost(uint64, tag = "3")]
     pub rolled_back_ms: u64,
-    /// The last container id at that time. Later containers are not affected.
+    /// The last container ID at that time. Later containers are not affected.
     #[prost(uint64, tag = "4")]
     pub last_container: u64,
 }
@@ -52,7 +52,7 @@ impl NodeMark {
     }
 }
 
-/// Returns a datanode's mark; the default if it never reported one.
+/// Returns a datanode's mark, or the default if the datanode never reported one.
 pub fn node(view: &dyn Read, node: DatanodeId) -> Result<NodeMark> {
     view.get(SEQUENCES, &node_key(node))?.map_or_else(|| Ok(NodeMark::default()), decode)
 }

@@ -1,7 +1,8 @@
-//! Stored forms: one file per table. Layout and hex examples are in docs/internals/formats/scm-tables.md.
+//! The stored formats of the SCM's tables, one file per table. docs/internals/formats/scm-tables.md describes the
+//! layouts and has hex examples.
 //!
-//! Values are protobuf messages of their own (not the wire's), so that a row of an older version still reads. Keys are big-endian, so that
-//! the order of bytes is the order of numbers.
+//! Values are protobuf messages that are separate from the wire messages, so that rows of older versions stay readable.
+//! Keys are big-endian, so that byte order equals numeric order.
 
 pub mod container;
 pub mod container_mark;
@@ -15,10 +16,11 @@ pub mod switch;
 
 use ozone_kvstore::{Error, Table, TableOptions};
 
-/// The latest version of the rows' formats; those before are read, and written until an admin finalizes an upgrade.
+/// The latest layout version of the rows. Earlier versions remain readable, and are written until an admin finalizes
+/// the upgrade.
 pub const LAYOUT: u32 = 1;
 
-/// The SCM's tables, as its store is opened with them.
+/// The SCM's tables and the options with which the store opens them.
 pub const TABLES: [(Table, TableOptions); 9] = [
     (container::CONTAINERS, TableOptions::Rows),
     (container::ACTIVE, TableOptions::Rows),
@@ -31,14 +33,17 @@ pub const TABLES: [(Table, TableOptions); 9] = [
     (packing::PACKED_DELETES, TableOptions::Queue),
 ];
 
-/// A row that does not read as one of `table`.
+/// Returns the error for a row of `table` that cannot be decoded.
 fn corrupt(table: Table, detail: impl std::fmt::Display) -> Error {
     Error::Corrupt { attempted: format!("read a row of table `{}`", table.0), detail: detail.to_string() }
 }
 
-/// A big-endian number that is the whole of a key or value.
+/// Decodes a key or value that consists of one big-endian `u64`.
 fn number(table: Table, bytes: &[u8]) -> Result<u64, Error> {
-    bytes.try_into().map(u64::from_be_bytes).map_err(|_| corrupt(table, format!("number of {} bytes", bytes.len())))
+    bytes
+        .try_into()
+        .map(u64::from_be_bytes)
+        .map_err(|_| corrupt(table, format!("expected an 8-byte number, found {} bytes", bytes.len())))
 }
 
 #[cfg(test)]
@@ -57,7 +62,7 @@ mod tests {
 
     const FORMATS: &str = include_str!("../../../docs/internals/formats/scm-tables.md");
 
-    /// The example of the documentation under this name: a line `name: hex`.
+    /// Returns the bytes of the documentation's example line `name: hex`.
     fn example(name: &str) -> Vec<u8> {
         let line = FORMATS.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
         let digits: Vec<u8> = line.expect("the example is documented").bytes().filter(u8::is_ascii_hexdigit).collect();

@@ -1,4 +1,4 @@
-//! Datanodes that ever registered: where they are, and which run of the process it was.
+//! Records of all datanodes that have ever registered, with their addresses and current incarnations.
 
 use bytes::Bytes;
 use ozone_common::id::DatanodeId;
@@ -7,25 +7,25 @@ use prost::Message;
 
 use super::corrupt;
 
-/// Datanode id (16 bytes) → [`Node`].
+/// Datanode ID (16 bytes) → [`Node`].
 pub const NODES: Table = Table("node");
 
 /// A datanode's record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Node {
-    /// Its id.
+    /// The datanode's ID.
     pub id: DatanodeId,
-    /// Where clients reach it.
+    /// The host to which clients connect.
     pub host: String,
     /// Port of the block transport.
     pub data_port: u16,
-    /// Port of its status pages.
+    /// Port of the HTTP status server.
     pub http_port: u16,
-    /// One run of the process; another one means that it restarted.
+    /// Identifies one run of the process. A new value means that the datanode has restarted.
     pub incarnation: [u8; 16],
-    /// Version of its software.
+    /// The datanode's software version.
     pub version: String,
-    /// UTC milliseconds of its first registration.
+    /// Time of the first registration, in UTC milliseconds.
     pub registered_ms: u64,
 }
 
@@ -60,13 +60,15 @@ impl Node {
 
     pub(crate) fn decode(key: &[u8], value: &[u8]) -> Result<Self> {
         let stored = Stored::decode(value).map_err(|e| corrupt(NODES, e))?;
-        let port = |port: u32| u16::try_from(port).map_err(|_| corrupt(NODES, format!("port {port}")));
+        let port = |port: u32| u16::try_from(port).map_err(|_| corrupt(NODES, format!("invalid port {port}")));
         Ok(Self {
             id: DatanodeId::from_slice(key).map_err(|e| corrupt(NODES, e))?,
             host: stored.host,
             data_port: port(stored.data_port)?,
             http_port: port(stored.http_port)?,
-            incarnation: stored.incarnation[..].try_into().map_err(|_| corrupt(NODES, "incarnation"))?,
+            incarnation: stored.incarnation[..]
+                .try_into()
+                .map_err(|_| corrupt(NODES, "the incarnation is not 16 bytes long"))?,
             version: stored.version,
             registered_ms: stored.registered_ms,
         })
@@ -77,12 +79,12 @@ impl Node {
     }
 }
 
-/// One datanode.
+/// Returns a datanode's record.
 pub fn get(view: &dyn Read, id: DatanodeId) -> Result<Option<Node>> {
     view.get(NODES, id.as_bytes())?.map(|value| Node::decode(id.as_bytes(), &value)).transpose()
 }
 
-/// All datanodes, in order of id.
+/// Returns the records of all datanodes, in ID order.
 pub fn all(view: &dyn Read) -> Result<Vec<Node>> {
     let rows = view.scan_prefix(NODES, b"", std::ops::Bound::Unbounded)?;
     rows.map(|row| row.and_then(|(key, value)| Node::decode(&key, &value))).collect()

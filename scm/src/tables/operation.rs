@@ -1,4 +1,4 @@
-//! What admins want of datanodes.
+//! The operational states of datanodes, which admins change to decommission a datanode or put it into maintenance.
 
 use ozone_common::id::DatanodeId;
 use ozone_kvstore::{Batch, Read, Result, Table};
@@ -6,22 +6,24 @@ use prost::Message;
 
 use super::corrupt;
 
-/// Datanode id (16 bytes) → [`Operation`]; those IN_SERVICE have no row.
+/// Datanode ID (16 bytes) → [`OperationalState`]. A datanode that is IN_SERVICE has no row.
 pub const OPERATIONS: Table = Table("node_operation");
 
-/// What a datanode is for.
+/// Whether a datanode is in service, being decommissioned or in maintenance.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Operation {
-    /// Holds containers and takes new ones.
+    /// The datanode stores replicas and accepts new ones.
     #[default]
     InService,
-    /// Takes nothing new; what it holds is copied elsewhere.
+    /// The datanode accepts no new replicas, and its replicas are being copied to other datanodes.
     Decommissioning,
-    /// Nothing needs it any more.
+    /// No container needs the datanode any more.
     Decommissioned,
-    /// Takes nothing new, and will be away until then, UTC milliseconds (0 = without end): what has too few other copies is copied first.
+    /// The datanode accepts no new replicas, and containers with too few other replicas are being replicated. The value
+    /// is the end of the maintenance in UTC milliseconds, or 0 if it has no end.
     EnteringMaintenance(u64),
-    /// May be away: its replicas do not count as lost.
+    /// The datanode may be offline, and its replicas do not count as lost. The value is the end of the maintenance, as
+    /// above.
     InMaintenance(u64),
 }
 
@@ -35,7 +37,7 @@ struct Stored {
 }
 
 impl Operation {
-    /// Ozone's word for it.
+    /// Returns Ozone's name for the state.
     pub const fn name(self) -> &'static str {
         match self {
             Self::InService => "IN_SERVICE",
@@ -46,7 +48,7 @@ impl Operation {
         }
     }
 
-    /// Whether it is away for a while, or about to be.
+    /// Returns whether the datanode is in maintenance or entering it.
     pub const fn is_maintenance(self) -> bool {
         matches!(self, Self::EnteringMaintenance(_) | Self::InMaintenance(_))
     }
@@ -59,7 +61,7 @@ impl Operation {
         }
     }
 
-    /// Its row, where it has one.
+    /// Returns the encoded row, or `None` for IN_SERVICE, which has no row.
     pub(super) fn encode(self) -> Option<Vec<u8>> {
         let (operation, until_ms) = match self {
             Self::InService => return None,
@@ -78,17 +80,17 @@ impl Operation {
             2 => Self::Decommissioned,
             3 => Self::EnteringMaintenance(until_ms),
             4 => Self::InMaintenance(until_ms),
-            other => return Err(corrupt(OPERATIONS, format!("operation {other}"))),
+            other => return Err(corrupt(OPERATIONS, format!("unknown operational state {other}"))),
         })
     }
 }
 
-/// Of one datanode.
+/// Returns the operational state of a datanode.
 pub fn get(view: &dyn Read, node: DatanodeId) -> Result<Operation> {
     view.get(OPERATIONS, node.as_bytes())?.map_or(Ok(Operation::InService), |value| Operation::decode(&value))
 }
 
-/// Of all that are not IN_SERVICE.
+/// Returns the states of all datanodes that are not IN_SERVICE.
 pub fn all(view: &dyn Read) -> Result<Vec<(DatanodeId, Operation)>> {
     let rows = view.scan_prefix(OPERATIONS, b"", std::ops::Bound::Unbounded)?;
     let row = |row: Result<ozone_kvstore::Row>| {

@@ -1,4 +1,4 @@
-//! Which containers of small blocks were packed into others, or are being, and what was deleted of them since.
+//! Records the containers whose small blocks have been or are being packed, and the blocks deleted since packing began.
 
 use std::ops::Bound;
 
@@ -9,25 +9,26 @@ use prost::Message;
 use super::deleted_block::{self, Range};
 use super::{corrupt, number};
 
-/// Container id (8 bytes), as the ids of the blocks name it → [`Packing`].
+/// ID of the original container (8 bytes) → [`Packing`].
 pub const PACKINGS: Table = Table("packing");
-/// Container id (8 bytes) ‖ delete transaction (8 bytes) → ranges of its blocks.
+/// ID of the original container (8 bytes) ‖ delete transaction (8 bytes) → the deleted block ranges.
 pub const PACKED_DELETES: Table = Table("packed_delete");
 
-/// Where the blocks of a container are, and are to be.
+/// The current and the next location of a container's small blocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Packing {
-    /// The container that their ids name.
+    /// The original container, which the block IDs refer to.
     pub container: ContainerId,
-    /// The one that they are read from; none while that is the same.
+    /// The packed container that serves reads; `None` while the original container still does.
     pub packed: Option<ContainerId>,
-    /// The one that is being filled with them.
+    /// The packed container that is being written, if a packing is in progress.
     pub next: Option<ContainerId>,
-    /// All of them are written to `next`.
+    /// Whether all blocks have been written to `next`.
     pub is_written: bool,
-    /// What was deleted up to this transaction is not in `next`.
+    /// Blocks deleted up to this transaction are left out of `next`.
     pub without: u64,
-    /// Blocks deleted since it began to be filled, used or not; without `next`, since `packed` did.
+    /// Number of blocks deleted since the packing into `next` began, or into `packed` if there is no `next`. Includes
+    /// block IDs that were never written.
     pub deleted: u32,
 }
 
@@ -54,7 +55,8 @@ impl Packing {
     }
 
     pub(crate) fn decode(key: &[u8], value: &[u8]) -> Result<Self> {
-        let container = ContainerId::new(number(PACKINGS, key)?).ok_or_else(|| corrupt(PACKINGS, "container id"))?;
+        let container =
+            ContainerId::new(number(PACKINGS, key)?).ok_or_else(|| corrupt(PACKINGS, "invalid container ID"))?;
         let Stored { packed, next, is_written, without, deleted } =
             Stored::decode(value).map_err(|e| corrupt(PACKINGS, e))?;
         let (packed, next) = (ContainerId::new(packed), ContainerId::new(next));
@@ -65,7 +67,7 @@ impl Packing {
         batch.put(PACKINGS, self.container.get().to_be_bytes().to_vec(), self.encode());
     }
 
-    /// Notes blocks that were deleted.
+    /// Records the blocks that a transaction deleted.
     pub(crate) fn note_delete(&self, batch: &mut Batch, transaction: u64, ranges: &[Range]) {
         let value = deleted_block::encode_ranges(self.container, ranges);
         batch.put(PACKED_DELETES, delete_key(self.container, transaction), value);
@@ -73,13 +75,13 @@ impl Packing {
     }
 }
 
-/// That of one container, if there is any.
+/// Returns the packing of an original container, if it has one.
 pub fn get(view: &dyn Read, container: ContainerId) -> Result<Option<Packing>> {
     let key = container.get().to_be_bytes();
     view.get(PACKINGS, &key)?.map(|value| Packing::decode(&key, &value)).transpose()
 }
 
-/// All of them, by container.
+/// Returns all packings, in container ID order.
 pub fn all(view: &dyn Read) -> Result<Vec<Packing>> {
     let rows = view.scan_prefix(PACKINGS, b"", Bound::Unbounded)?;
     rows.map(|row| row.and_then(|(key, value)| Packing::decode(&key, &value))).collect()
@@ -92,7 +94,7 @@ pub fn page(view: &dyn Read, after: Option<ContainerId>, limit: usize) -> Result
     rows.take(limit).map(|row| row.and_then(|(key, value)| Packing::decode(&key, &value))).collect()
 }
 
-/// Blocks in ranges that do not overlap.
+/// Returns the number of blocks in `ranges`, which must not overlap.
 pub(crate) fn count(ranges: &[Range]) -> u32 {
     ranges.iter().fold(0, |sum, range| sum.saturating_add(range.count))
 }
@@ -101,18 +103,20 @@ fn delete_key(container: ContainerId, transaction: u64) -> Vec<u8> {
     [container.get().to_be_bytes(), transaction.to_be_bytes()].concat()
 }
 
-/// The container's blocks are to be found nowhere else any more, or were deleted in it, too: what is noted of them goes.
+/// Removes a container's packing and its recorded deletes. They are obsolete once the packed container is deleted, or
+/// if the blocks stay in the original container, which applies deletes itself.
 pub(crate) fn remove(batch: &mut Batch, container: ContainerId) {
     batch.delete(PACKINGS, container.get().to_be_bytes().to_vec());
     forget_deletes(batch, container, u64::MAX - 1);
 }
 
-/// Forgets what was deleted up to a transaction.
+/// Removes the recorded deletes up to and including transaction `up_to`.
 pub(crate) fn forget_deletes(batch: &mut Batch, container: ContainerId, up_to: u64) {
     batch.delete_range(PACKED_DELETES, delete_key(container, 0), delete_key(container, up_to + 1));
 }
 
-/// Blocks of a container that were deleted since it is being packed: ranges in order, those that touch as one, and the last transaction.
+/// Returns a container's recorded deletes as sorted ranges, with adjacent ranges merged, and the last of their
+/// transactions.
 pub fn deleted(view: &dyn Read, container: ContainerId) -> Result<(Vec<Range>, u64)> {
     let (start, end) = (delete_key(container, 0), delete_key(container, u64::MAX));
     let rows = view.scan(PACKED_DELETES, Bound::Included(&start), Bound::Included(&end), Direction::Forward)?;

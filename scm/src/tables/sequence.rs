@@ -1,4 +1,4 @@
-//! Numbers that only grow.
+//! Counters from which IDs and positions are allocated.
 
 use bytes::Bytes;
 use ozone_kvstore::{Batch, Read, Result, Table};
@@ -8,14 +8,14 @@ use super::number;
 /// Name → the last number used (8 bytes).
 pub const SEQUENCES: Table = Table("sequence");
 
-/// What is numbered.
+/// Identifies a counter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Sequence {
-    /// Container ids.
+    /// Container IDs.
     Container,
     /// Delete transactions.
     DeleteTransaction,
-    /// The OM's queue position whose deletes were last taken over.
+    /// The last position of the OM's delete queue that the SCM has accepted.
     OmDelete,
 }
 
@@ -28,7 +28,7 @@ impl Sequence {
         }
     }
 
-    /// The last number used; 0 before the first.
+    /// Returns the last number used, or 0 if none has been used.
     pub fn last(self, view: &dyn Read) -> Result<u64> {
         view.get(SEQUENCES, self.key())?.map_or(Ok(0), |bytes| number(SEQUENCES, &bytes))
     }

@@ -1,4 +1,4 @@
-//! What admins said of the work that the leader does by itself.
+//! Admin overrides for the leader's background services.
 
 use bytes::Bytes;
 use ozone_kvstore::{Batch, Read, Result, Table};
@@ -6,24 +6,25 @@ use prost::Message;
 
 use super::corrupt;
 
-/// Name of the work → [`Switch`]; where admins said nothing there is no row, and the settings hold.
+/// Service name → [`Switch`]. A service that no admin has changed has no row, and follows the configuration.
 pub const SWITCHES: Table = Table("switch");
 
-/// What can be switched on and off.
+/// A background service that admins can start and stop.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Work {
-    /// Repair: closed containers have as many replicas as they should, where they should be.
+    /// Maintains the number and placement of the replicas of closed containers.
     ReplicationManager,
-    /// Replicas are moved from datanodes that are fuller than others.
+    /// Moves replicas off datanodes that are fuller than the others.
     ContainerBalancer,
 }
 
-/// What admins want of a work.
+/// An admin's setting for a background service.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Switch {
-    /// Whether it is done.
+    /// Whether the service runs.
     pub runs: bool,
-    /// Of the balancer: by which part of its disks a datanode must be fuller than the mean. None: as the settings say.
+    /// For the balancer, the fraction of its capacity by which a datanode must be fuller than the mean before replicas
+    /// are moved off it. `None` uses the configured value.
     pub threshold: Option<f64>,
 }
 
@@ -43,7 +44,7 @@ impl Work {
         }
     }
 
-    /// What admins said of it last, if anything.
+    /// Returns the last setting that an admin made for the service, if any.
     pub fn switch(self, view: &dyn Read) -> Result<Option<Switch>> {
         view.get(SWITCHES, self.key())?.map(|value| Switch::decode(&value)).transpose()
     }
