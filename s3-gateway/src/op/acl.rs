@@ -1,4 +1,5 @@
-//! ACLs of buckets and objects (S3 API, "PutBucketAcl", "GetBucketAcl", "PutObjectAcl", "GetObjectAcl"), and what a new object gets of its writer's.
+//! Bucket and object ACLs (S3 API, "PutBucketAcl", "GetBucketAcl", "PutObjectAcl", "GetObjectAcl"), and the owner and
+//! ACL of a new object.
 
 use bytes::Bytes;
 use ozone_client::memory::Reservation;
@@ -14,10 +15,10 @@ use crate::gateway::Gateway;
 use crate::response::Response;
 use crate::xml::document;
 
-/// LIMIT: bytes of an ACL's document: 100 grants.
+/// LIMIT: maximum size of an ACL document in bytes, enough for 100 grants.
 const ACL_MAX: usize = 128 << 10;
 
-/// Whether an ACL says no more than what holds without ACLs: that the bucket's owner has everything.
+/// Returns true if the ACL only grants full control to the bucket owner, which is equivalent to having ACLs disabled.
 fn is_bucket_owners(asked: &AskedAcl, owner: &str) -> bool {
     match asked {
         AskedAcl::Canned(canned) => *canned == Canned::BucketOwnerFullControl,
@@ -27,29 +28,36 @@ fn is_bucket_owners(asked: &AskedAcl, owner: &str) -> bool {
     }
 }
 
-/// Refuses what the bucket's public access block lets nobody set.
+/// Rejects a public ACL if the bucket's public access block forbids public ACLs.
 fn check_block(bucket: &Bucket, acl: &Acl) -> S3Result<()> {
     if bucket.rules().block.block_acls && acl.is_public() {
-        return Err(S3Error::new(S3Code::AccessDenied, "the bucket's public access block lets no public ACL be set"));
+        return Err(S3Error::new(S3Code::AccessDenied, "the bucket's BlockPublicAcls setting forbids public ACLs"));
     }
     Ok(())
 }
 
 impl<B: Backend> Gateway<B> {
-    /// Refuses grants to users that there are not: a slip of the pen would give rights to whoever gets that name later.
+    /// Rejects grants to users that do not exist. Otherwise a typo would grant access to any user created under that
+    /// name later.
     pub(super) async fn check_grantees(&self, asked: &AskedAcl) -> S3Result<()> {
         for user in asked.users() {
             if !self.gate.has_user(user).await? {
-                return Err(S3Error::invalid_argument("CanonicalUser/ID", user.as_bytes(), "there is no such user"));
+                return Err(S3Error::invalid_argument(
+                    "CanonicalUser/ID",
+                    user.as_bytes(),
+                    "the grantee does not exist",
+                ));
             }
         }
         Ok(())
     }
 
-    /// Puts into an object's metadata whose it will be and who else may use it, as the writer asks and the bucket lets them.
+    /// Sets the owner and ACL in a new object's metadata, based on the request headers and the bucket's ownership
+    /// controls. Also authorizes any ACL, tags and locks that the request sets.
     ///
     /// # Errors
-    /// `AccessControlListNotSupported` where the bucket has no ACLs, `AccessDenied`, and those of [`acl_from_headers`].
+    /// `AccessControlListNotSupported` if the bucket has ACLs disabled, `AccessDenied`, and the errors of
+    /// [`acl_from_headers`].
     pub(super) async fn own(
         &self,
         request: &Request,
@@ -68,9 +76,9 @@ impl<B: Backend> Gateway<B> {
             Ownership::BucketOwnerPreferred => leaves_it,
             Ownership::ObjectWriter => false,
         };
-        // Who writes by a list of rights owns it, as lists have it.
+        // A writer that native ACLs authorize owns the object, as it would with a native client.
         let is_buckets = is_buckets && request.admission == Admission::ByRules;
-        // What nobody known writes belongs to the bucket's owner.
+        // Anonymous uploads belong to the bucket owner.
         let owner = if is_buckets || user.is_empty() { &bucket.owner } else { user };
         if let Some(asked) = asked.filter(|_| !is_buckets) {
             let acl = asked.of(owner, &bucket.owner);
@@ -82,7 +90,8 @@ impl<B: Backend> Gateway<B> {
         if !meta.tags.is_empty() {
             self.decide_new(request, bucket, Action::PutObjectTagging, key, !is_buckets)?;
         }
-        // Whose object it is gives nobody a lock on it: what is locked stays in the bucket, and its owner pays.
+        // Owning an object does not imply permission to lock it, because a locked object stays in the bucket at the
+        // bucket owner's expense.
         let lock = meta.lock.unwrap_or_default();
         for (is_asked, action) in
             [(lock.mode != 0, Action::PutObjectRetention), (lock.held.is_some(), Action::PutObjectLegalHold)]
@@ -95,7 +104,7 @@ impl<B: Backend> Gateway<B> {
         Ok(())
     }
 
-    /// What the body says, where the headers say nothing.
+    /// Reads the ACL document from the request body. Returns `None` if the headers specify the ACL.
     async fn acl_document(&self, request: &mut Request) -> S3Result<Option<(Bytes, Reservation)>> {
         match acl_from_headers(&request.headers)? {
             Some(_) => Ok(None),
@@ -117,7 +126,8 @@ impl<B: Backend> Gateway<B> {
         Ok(asked)
     }
 
-    /// Refuses to set an ACL where there are none, unless it says what holds anyway: tools such as s3cmd read the ACL of what they copy, and give it to the copy.
+    /// Rejects an ACL for a bucket that has ACLs disabled, unless the ACL only grants full control to the bucket owner.
+    /// The exception is for tools such as s3cmd, which read the ACL of a copy's source and set it on the destination.
     async fn confirm_acl(
         &self,
         request: &Request,
@@ -145,7 +155,7 @@ impl<B: Backend> Gateway<B> {
         Ok(Response::ok())
     }
 
-    /// A bucket's ACL.
+    /// Returns a bucket's ACL.
     pub(super) async fn get_bucket_acl(&self, request: Request) -> S3Result<Response> {
         let bucket = self.fresh_bucket(&request).await?;
         let rules = bucket.rules();
@@ -156,7 +166,7 @@ impl<B: Backend> Gateway<B> {
     /// Replaces an object's ACL.
     pub(super) async fn put_object_acl(&self, mut request: Request) -> S3Result<Response> {
         let document = self.acl_document(&mut request).await?;
-        // The body may have taken its time: whose object it is by now counts.
+        // Authorize only now, because the object may have changed owner while the body was being received.
         self.admit_read(&mut request).await?;
         let bucket = self.fresh_bucket(&request).await?;
         let place = self.place(&request)?;
@@ -169,7 +179,8 @@ impl<B: Backend> Gateway<B> {
         };
         let om::KeyInfo { owner, generation, .. } =
             self.client.lookup_key(&place.ctx, lookup).await?.info.unwrap_or_default();
-        // ORDER: after the look as well, or another object than the one that was judged could get the ACL.
+        // ORDER: authorize again after the lookup. Otherwise the ACL could be set on a different object than the one
+        // that was authorized.
         self.admit_read(&mut request).await?;
         if !bucket.rules().ownership.has_acls() {
             self.confirm_acl(&request, document.as_ref(), &bucket).await?;
@@ -190,7 +201,7 @@ impl<B: Backend> Gateway<B> {
         Ok(response)
     }
 
-    /// An object's ACL.
+    /// Returns an object's ACL.
     pub(super) async fn get_object_acl(&self, request: Request) -> S3Result<Response> {
         let info = self.stat(&request).await?;
         let bucket = self.bucket(&request, request.bucket()?.as_str()).await?;

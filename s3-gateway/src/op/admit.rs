@@ -1,11 +1,13 @@
-//! Who may do what: every request is judged here, once, by its bucket's rules (`access/`, `ozone-iam`), and by nothing else.
+//! Request authorization. This module is the only place that evaluates a request against its bucket's access rules
+//! (`access/`, `ozone-iam`). It has two entry points:
 //!
 //! ```text
-//!   admit   what request and bucket say is enough: before the operation
-//!   seek    what the object says counts as well: with its look-up, before anything of it is answered
+//!   authorize           before the operation, if the request and the bucket are enough for a decision
+//!   lookup_authorized   with the object's lookup, before any of it is returned, if the object affects the decision
 //! ```
-//! A call into the cluster carries the verdict. Where the rules of S3 say yes, the OM asks its lists of rights no more but about the volume; where they give nothing and lists are in
-//! force, those decide as they do for every other client. A request that nobody judged acts for no user, so that the OM refuses its calls.
+//! Each call to the cluster carries the result. If the S3 rules allow the request, the OM checks only the volume's
+//! native ACL. If the S3 rules neither allow nor deny it and native ACLs are enabled, the OM checks native ACLs as it
+//! does for any other client. A request that was never authorized carries no user, so the OM rejects its calls.
 
 use ozone_client::proto::om::v1 as om;
 use ozone_common::limits::PART_NUMBER_MAX;
@@ -21,57 +23,59 @@ use crate::error::{S3Error, S3Result};
 use crate::gateway::Gateway;
 use crate::route::{Op, Target};
 
-/// By whose word a request goes on.
+/// The basis on which a request is allowed to proceed.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) enum Admission {
-    /// Nobody's yet.
+    /// The request has not been authorized yet.
     #[default]
     None,
-    /// By the rules of S3.
+    /// The S3 rules (policies, ACLs and ownership) allow the request.
     ByRules,
-    /// They give nothing: the OM's lists of rights decide.
+    /// The S3 rules neither allow nor deny the request, so the OM checks its native ACLs.
     ByLists,
 }
 
 impl Admission {
-    /// For what needs both.
+    /// Combines the results for a request that needs two permissions. The S3 rules suffice only if they allow both.
     pub(super) fn and(self, other: Self) -> Self {
         if self == Self::ByRules { other } else { self }
     }
 }
 
-/// What besides request and bucket has a say.
+/// Inputs to an authorization decision other than the request and the bucket.
 #[derive(Clone, Copy, Default)]
 struct Beside<'a> {
     object: Option<&'a om::KeyInfo>,
-    /// Who began the upload.
+    /// The user that initiated the multipart upload.
     initiator: Option<&'a str>,
-    /// In place of the parameter `prefix`.
+    /// Overrides the `prefix` query parameter.
     prefix: Option<&'a [u8]>,
-    /// In place of the parameter `versionId`.
+    /// Overrides the `versionId` query parameter.
     version: Option<&'a str>,
 }
 
 fn refused(request: &Request, action: Action) -> S3Error {
-    let user = Some(&**request.identity.user()).filter(|user| !user.is_empty()).unwrap_or("nobody known");
-    tracing::debug!(user, %action, request_id = &*request.id, "a request is denied");
+    let user = Some(&**request.identity.user()).filter(|user| !user.is_empty()).unwrap_or("anonymous");
+    tracing::debug!(user, %action, request_id = &*request.id, "request denied");
     Error::new(ErrorCode::PermissionDenied, "access denied").into()
 }
 
-/// The resource of a key: the bytes that the operation uses, too.
+/// Returns the policy resource `bucket/key`. The key is not normalized, so policies see the same bytes as the
+/// operation.
 fn resource(bucket: &str, key: &[u8]) -> Vec<u8> {
     [bucket.as_bytes(), b"/", key].concat()
 }
 
-/// What a path into a snapshot shows, by the name that it has in the bucket: `dir/.snapshot/NAME/key` is `dir/key`.
+/// Maps a path inside a snapshot to the corresponding live path: `dir/.snapshot/NAME/key` becomes `dir/key`. Returns
+/// `None` if the path is not inside a snapshot.
 fn behind_snapshot(bucket: Option<&Bucket>, path: &[u8]) -> Option<Vec<u8>> {
     let (directory, name, rest) = split_snapshot(path)?;
-    // Without directories, only the bucket itself has snapshots.
+    // An `OBJECT_STORE` bucket has no directories, so only the bucket itself can have snapshots.
     let is_ordinary = !directory.is_empty() && bucket.is_some_and(|bucket| bucket.layout == "OBJECT_STORE");
     (!name.is_empty() && !is_ordinary).then(|| [directory, rest].concat())
 }
 
-/// The one of two answers that gives less.
+/// Returns the more restrictive of two decisions.
 fn stricter(one: Decision, other: Decision) -> Decision {
     match (one, other) {
         (Decision::Allowed(_), _) | (Decision::Denied(Reason::NothingGiven), Decision::Denied(_)) => other,
@@ -79,7 +83,7 @@ fn stricter(one: Decision, other: Decision) -> Decision {
     }
 }
 
-/// Whether the object itself has a say in what may be done with it.
+/// Returns true if the decision on `action` depends on the object's own owner, ACL or tags.
 fn asks_object(request: &Request, bucket: &Bucket, action: Action) -> bool {
     let own = request.identity.account().policies.iter().flatten();
     bucket.rules().asks_object(action, own.chain(request.identity.session_policy()))
@@ -90,7 +94,7 @@ fn is_missing(error: &Error) -> bool {
 }
 
 impl<B: Backend> Gateway<B> {
-    /// `bucket`: none where the question is about none that is there.
+    /// Evaluates `action` on `resource`. `bucket` is `None` if the action does not concern an existing bucket.
     fn judge(
         &self,
         request: &Request,
@@ -107,7 +111,7 @@ impl<B: Backend> Gateway<B> {
         };
         let shown =
             key.or(prefix).or_else(|| request.query.bytes("prefix")).and_then(|path| behind_snapshot(bucket, path));
-        // That of then may have been taken back since.
+        // Ignore an ACL stored in a snapshot, because it may have been revoked since.
         let acl = meta.and_then(|meta| meta.acl.as_ref()).filter(|_| shown.is_none()).map(acl_from_om);
         let object = object.map(|info| Object { owner: &info.owner, acl: acl.as_ref() });
         let upload = initiator.map(|owner| Object { owner, acl: None });
@@ -135,10 +139,10 @@ impl<B: Backend> Gateway<B> {
         }
     }
 
-    /// Judges an action on a bucket or something in it.
+    /// Authorizes an action on a bucket or on a resource in it.
     ///
     /// # Errors
-    /// `AccessDenied`.
+    /// `AccessDenied` if the action is not allowed.
     fn decide(
         &self,
         request: &Request,
@@ -155,10 +159,10 @@ impl<B: Backend> Gateway<B> {
         }
     }
 
-    /// Judges an action on a version of a key that need not be there; an empty one is the latest.
+    /// Authorizes an action on a version of a key, which need not exist. An empty version means the latest.
     ///
     /// # Errors
-    /// `AccessDenied`.
+    /// `AccessDenied` if the action is not allowed.
     pub(super) fn decide_key(
         &self,
         request: &Request,
@@ -170,10 +174,11 @@ impl<B: Backend> Gateway<B> {
         self.decide(request, bucket, action, &resource(&bucket.name, key), beside)
     }
 
-    /// Judges what a request does besides with the object that it makes. Where that will be the writer's, only a no counts: who owns an object needs no yes.
+    /// Authorizes an additional action, such as tagging, on the object that the request creates. If the writer will own
+    /// the object, only an explicit deny rejects the action, because an owner needs no explicit allow.
     ///
     /// # Errors
-    /// `AccessDenied`.
+    /// `AccessDenied` if the action is not allowed.
     pub(super) fn decide_new(
         &self,
         request: &Request,
@@ -189,10 +194,10 @@ impl<B: Backend> Gateway<B> {
         }
     }
 
-    /// Judges a further action on an object that was found.
+    /// Authorizes an additional action on an object that has already been looked up.
     ///
     /// # Errors
-    /// `AccessDenied`.
+    /// `AccessDenied` if the action is not allowed.
     pub(super) async fn decide_found(
         &self,
         request: &Request,
@@ -205,10 +210,10 @@ impl<B: Backend> Gateway<B> {
         self.decide(request, &bucket, action, &resource(&bucket.name, &place.key), beside).map(|_| ())
     }
 
-    /// Judges an action on all buckets, or on one that is to be.
+    /// Authorizes an action that has no existing bucket, such as listing buckets or creating one.
     ///
     /// # Errors
-    /// `AccessDenied`.
+    /// `AccessDenied` if the action is not allowed.
     pub(super) fn decide_without_bucket(&self, request: &Request, action: Action) -> S3Result<()> {
         let name = request.target.bucket().map_or("", |bucket| bucket.as_str());
         if !self.judge(request, None, action, name.as_bytes(), Beside::default()).is_allowed() {
@@ -217,20 +222,23 @@ impl<B: Backend> Gateway<B> {
         Ok(())
     }
 
-    /// Lets a request go on, or not. What only shows with its object or in its body is left to the operation, which cannot do without asking.
+    /// Authorizes a request before its operation runs, and sets `request.admission`.
+    ///
+    /// If the decision depends on the object or on the request body, the operation must authorize the request itself.
+    /// It cannot skip that step, because the OM rejects calls for a request that is not authorized.
     ///
     /// # Errors
-    /// `AccessDenied`; `NoSuchBucket`; where the object has a say, those of its look-up.
+    /// `AccessDenied`, `NoSuchBucket`, and lookup errors if the decision depends on the object.
     pub(super) async fn admit(&self, request: &mut Request) -> S3Result<()> {
         let action = super::action(request);
         if matches!(request.op, Op::ListBuckets | Op::CreateBucket) {
-            // To have buckets, one has to be somebody. Whether in this volume is for its list to say.
+            // Only authenticated users can have buckets. The volume's native ACL decides if they can in this volume.
             self.decide_without_bucket(request, action)?;
             request.admission = Admission::ByLists;
             return Ok(());
         }
         if request.op == Op::PostObject {
-            // Whose bucket of that name it is shows with the form.
+            // The form identifies the user, and therefore the tenant to which the bucket name refers.
             return Ok(());
         }
         let bucket = self.bucket(request, request.bucket()?.as_str()).await?;
@@ -244,20 +252,20 @@ impl<B: Backend> Gateway<B> {
         Ok(())
     }
 
-    /// The same where what is asked shows in the body, once that was read.
+    /// Authorizes an object request whose decision depends on the body, after the body has been read.
     ///
     /// # Errors
-    /// As [`Gateway::admit`].
+    /// Same as [`Gateway::authorize`].
     pub(super) async fn admit_read(&self, request: &mut Request) -> S3Result<()> {
         let bucket = self.bucket(request, request.bucket()?.as_str()).await?;
         request.admission = self.admit_object(request, &bucket, super::action(request)).await?;
         Ok(())
     }
 
-    /// Judges what a request does with its key, and whether it may pass by retentions where it wants to.
+    /// Authorizes the request's action on its key, and the bypass of governance retention if the request asks for it.
     ///
     /// # Errors
-    /// As [`Gateway::admit`].
+    /// Same as [`Gateway::authorize`].
     async fn admit_object(&self, request: &Request, bucket: &Bucket, action: Action) -> S3Result<Admission> {
         let admission = self.admit_key(request, bucket, action).await?;
         let passes_by = matches!(request.op, Op::DeleteObject | Op::PutObjectRetention) && bypasses(request);
@@ -267,10 +275,10 @@ impl<B: Backend> Gateway<B> {
         })
     }
 
-    /// Judges what a request does with its key.
+    /// Authorizes one action on the request's key.
     ///
     /// # Errors
-    /// As [`Gateway::admit`].
+    /// Same as [`Gateway::authorize`].
     async fn admit_key(&self, request: &Request, bucket: &Bucket, action: Action) -> S3Result<Admission> {
         if asks_object(request, bucket, action) {
             let mut place = self.place(request)?;
@@ -283,7 +291,7 @@ impl<B: Backend> Gateway<B> {
         let is_upload = matches!(action, Action::AbortMultipartUpload | Action::ListMultipartUploadParts);
         match decided {
             Ok(Admission::ByRules) => Ok(Admission::ByRules),
-            // Whoever began an upload may see it and give it up.
+            // The initiator of an upload may list its parts and abort it.
             other if is_upload && !request.identity.user().is_empty() => match self.initiator(request).await? {
                 Some(initiator) => {
                     let beside = Beside { initiator: Some(&initiator), ..Beside::default() };
@@ -311,10 +319,11 @@ impl<B: Backend> Gateway<B> {
         }
     }
 
-    /// Looks an object up for whoever may do `action` with it. What the object itself says is judged by the very row that is answered. The place acts by the verdict from then on.
+    /// Looks up an object and authorizes `action` on it. The decision uses the same row that is returned. Later calls
+    /// through `object` carry the result.
     ///
     /// # Errors
-    /// `AccessDenied`, also where there is no such object and the user may not know that; those of the look-up.
+    /// `AccessDenied`, also if the object does not exist and the user may not list the bucket, and lookup errors.
     pub(super) async fn seek(
         &self,
         request: &Request,
@@ -345,7 +354,7 @@ impl<B: Backend> Gateway<B> {
                 self.decide(request, &bucket, action, &resource(&bucket.name, &place.key), beside)?
             }
             Some(_) => Admission::ByRules,
-            // That there is none is for those to know who may list the bucket.
+            // Only a user that may list the bucket may learn that the key does not exist.
             None => {
                 let beside = Beside { prefix: Some(&place.key), ..Beside::default() };
                 self.decide(request, &bucket, Action::ListBucket, bucket.name.as_bytes(), beside)?

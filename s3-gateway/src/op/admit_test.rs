@@ -1,4 +1,4 @@
-//! Who may do what: every operation for every kind of user, from router to answer.
+//! Authorization tests: every operation for every kind of user, from the router to the response.
 
 use bytes::Bytes;
 use ozone_common::config::ByteSize;
@@ -10,7 +10,8 @@ use crate::route::Op;
 
 const PART: usize = 5 << 20;
 
-/// A fixture whose buckets have ACLs and nothing blocked, as the bucket `bucket` of alice with the object `k`, and an upload of `u`.
+/// Returns a fixture with ACLs enabled and no public access block, and the ID of a multipart upload of the key `u`.
+/// Alice owns the bucket `bucket` and its object `k`.
 pub(super) async fn open() -> (Fixture, String) {
     let fixture = Fixture::with(|config| {
         config.object_ownership = ObjectOwnership::ObjectWriter;
@@ -27,7 +28,7 @@ async fn fill(fixture: &Fixture) -> String {
     begun.one("InitiateMultipartUploadResult", "UploadId")
 }
 
-/// A request for each operation that its user may make, and the action that it is to policies.
+/// Returns a sample request for `op`, and the name of the policy action that the request needs.
 pub(super) fn sample(op: Op, upload: &str) -> (Call, &'static str) {
     let versioning = "<VersioningConfiguration><Status>Suspended</Status></VersioningConfiguration>";
     let tags = "<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>";
@@ -134,7 +135,7 @@ pub(super) fn sample(op: Op, upload: &str) -> (Call, &'static str) {
                 format!("--X\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n{value}\r\n")
             };
             let form = format!("{}{}--X--\r\n", field("key", "new"), field("file", "x"));
-            // Nobody is known before the form says who it is.
+            // The user is unknown until the form has been read.
             let post = call("POST", "/bucket").header("content-type", "multipart/form-data; boundary=X").body(form);
             (post, "PutObject")
         }
@@ -163,7 +164,7 @@ pub(super) fn sample(op: Op, upload: &str) -> (Call, &'static str) {
     }
 }
 
-/// Sends the sample of an operation. A form says by its fields who sends it; this one is nobody's.
+/// Sends the sample request for `op`. PostObject is sent anonymously, because a form authenticates through its fields.
 async fn ask(fixture: &Fixture, op: Op, upload: &str, user: &'static str) -> Answer {
     fixture.send(sample(op, upload).0.user(if op == Op::PostObject { "" } else { user })).await
 }
@@ -173,7 +174,7 @@ fn is_denied(op: Op, answer: &Answer) -> bool {
     answer.code == "AccessDenied" || in_document
 }
 
-/// What stands in the cluster, as far as operations change it.
+/// Returns a dump of the cluster state that operations can change.
 pub(super) fn state(fixture: &Fixture) -> String {
     let state = fixture.twin.state.lock();
     let bucket = &state.buckets["bucket"];
@@ -213,18 +214,19 @@ async fn nobody_but_the_owner_does_anything_to_a_bucket_that_says_nothing() {
                 assert!(is_denied(*op, &answer), "{} by `{user}`: {answer:?}", op.name());
             }
         }
-        assert_eq!(state(&fixture), before, "what is denied changes nothing");
+        assert_eq!(state(&fixture), before, "denied requests must not change any state");
     }
 }
 
-/// A policy that gives exactly the action of an operation opens it, and one that gives all others does not.
+/// A policy that allows exactly the operation's action permits the operation. A policy that allows all other actions
+/// does not.
 #[tokio::test]
 async fn every_operation_needs_its_own_action() {
     for op in Op::ALL {
         let (fixture, upload) = open().await;
         let (_, action) = sample(*op, &upload);
         assert_eq!(access::action(*op, false).name(), action, "{}", op.name());
-        // A renaming needs more, for what it is renamed from.
+        // RenameObject also needs permissions on its source.
         if matches!(op, Op::ListBuckets | Op::CreateBucket | Op::RenameObject) {
             continue;
         }
@@ -241,11 +243,11 @@ async fn every_operation_needs_its_own_action() {
     }
 }
 
-/// The same by policies of the user, for whom it is no matter then that a bucket is somebody else's.
+/// Repeats the previous test with identity policies, which also apply to buckets that another user owns.
 #[tokio::test]
 async fn every_operation_needs_its_own_action_of_what_a_user_was_given() {
     for op in Op::ALL {
-        // A renaming needs more, and a form says who sends it by its fields.
+        // RenameObject needs more permissions, and PostObject authenticates through its form fields.
         if matches!(op, Op::RenameObject | Op::PostObject) {
             continue;
         }
@@ -272,14 +274,14 @@ async fn who_was_given_policies_sees_the_accounts_buckets_and_owns_none() {
     assert_eq!(list(call("GET", "/").user("bob")).await, ["own"]);
     assert_eq!(list(call("GET", "/").user("bob").given(read)).await, ["bucket", "own"]);
     fixture.send(call("PUT", "/own/k").body("x").user("bob").given(read)).await.is(403, "AccessDenied");
-    // Lists of rights do not open what the user's policies leave out.
+    // Native ACLs do not grant permissions that the user's identity policies omit.
     fixture.twin.state.lock().lists = Some(vec!["bob"]);
     fixture.gateway.buckets.forget("s3v", "own");
     fixture.send(call("PUT", "/own/k").body("x").user("bob").given(read)).await.is(403, "AccessDenied");
     fixture.send(call("PUT", "/own/k").body("x").user("bob")).await.ok();
 }
 
-/// One name is as many buckets as there are tenants.
+/// The same bucket name refers to a different bucket in each tenant.
 #[tokio::test]
 async fn tenants_see_and_reach_nothing_of_each_other() {
     let fixture = Fixture::new().await;
@@ -306,7 +308,7 @@ async fn tenants_see_and_reach_nothing_of_each_other() {
     fixture.send(call("GET", "/data/k")).await.is(404, "NoSuchBucket");
 }
 
-/// A version is another action: who may read what is there now may not read what was.
+/// Permission to read the current version does not imply permission to read earlier versions.
 #[tokio::test]
 async fn naming_a_version_is_another_action() {
     let (fixture, _) = open().await;
@@ -344,7 +346,7 @@ async fn the_source_of_a_copy_is_judged_as_a_read_of_it() {
     let tagged = call("PUT", "/bucket/k").body("x").header("x-amz-tagging", "a=b");
     fixture.send(tagged).await.ok();
     for target in ["/own/copy".to_owned(), format!("/own/u?uploadId={upload}&partNumber=1")] {
-        // However the source is spelled, it is the key that is read.
+        // Every spelling of the source is authorized as the key that is actually read.
         for source in ["bucket/k", "/bucket/k", "bucket%2Fk", "bucket/%6b", "bucket/k?versionId=null"] {
             let copy = || call("PUT", target.clone()).header("x-amz-copy-source", source).user("bob");
             fixture.send(copy()).await.is(403, "AccessDenied");
@@ -364,7 +366,7 @@ async fn the_source_of_a_copy_is_judged_as_a_read_of_it() {
     fixture.send(copy()).await.ok();
 }
 
-/// A right to write one key moves no other there.
+/// Permission to write a key is not enough to rename another object to that key.
 #[tokio::test]
 async fn who_renames_an_object_may_read_and_delete_it_as_well() {
     let (fixture, _) = open().await;
@@ -400,12 +402,12 @@ async fn each_key_of_a_document_is_judged_for_itself() {
     let delete = call("POST", "/bucket?delete").header("content-md5", base64_md5(list.as_bytes())).body(list).user("");
     let answer = fixture.send(delete).await.ok();
     assert_eq!(answer.all("DeleteResult", "Code"), ["AccessDenied"; 4], "{answer:?}");
-    // `open/../k` is a key below `open/`, and no other.
+    // `open/../k` is a literal key under `open/`, not an alias of `k`.
     assert!(fixture.twin.state.lock().buckets["bucket"].keys.contains_key(&b"k"[..]));
     assert!(!fixture.twin.state.lock().buckets["bucket"].keys.contains_key(&b"open/k"[..]));
 }
 
-/// To pass by a retention, and to lock what one writes, is more than to delete and to write.
+/// Bypassing retention and locking a new object need permissions beyond delete and write.
 #[tokio::test]
 async fn locks_need_actions_of_their_own() {
     let (fixture, _) = open().await;
@@ -442,7 +444,7 @@ async fn locks_need_actions_of_their_own() {
     }
 }
 
-/// What an object has already is not set anew by those who append to it.
+/// An append keeps the object's existing tags and locks, and does not count as setting them.
 #[tokio::test]
 async fn who_appends_needs_no_right_to_set_tags_and_locks() {
     let fixture = Fixture::new().await;
@@ -498,7 +500,7 @@ async fn a_link_gives_nothing_of_the_bucket_that_it_leads_to() {
             .await
             .is(status, if status == 200 { "" } else { "AccessDenied" });
     }
-    // Its policy speaks of itself, whatever it is called here.
+    // The policy names the source bucket, even if it is set through the link.
     let policy = r#"{"Statement": {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::real/*"}}"#;
     fixture.send(call("PUT", "/link?policy").body(policy).user("carol")).await.is(204, "");
     fixture.send(call("GET", "/link/k").user("")).await.ok();
@@ -539,7 +541,7 @@ async fn lists_of_rights_decide_where_the_rules_of_s3_give_nothing() {
     fixture.send(call("PUT", "/bucket?policy").body(deny)).await.is(204, "");
     for op in Op::ALL.iter().filter(|op| !matches!(op, Op::ListBuckets | Op::CreateBucket)) {
         let answer = ask(&fixture, *op, &upload, "carol").await;
-        assert!(is_denied(*op, &answer), "{}: a no of the policy stands", op.name());
+        assert!(is_denied(*op, &answer), "{}: an explicit deny must override native ACLs", op.name());
     }
 }
 
@@ -560,7 +562,7 @@ async fn conditions_see_what_the_operation_sees() {
     for (condition, request, allowed) in [
         (r#""IpAddress": {"aws:SourceIp": "127.0.0.0/8"}"#, put(), true),
         (r#""IpAddress": {"aws:SourceIp": "10.0.0.0/8"}"#, put(), false),
-        // No header says where a request comes from.
+        // Headers cannot override the source address.
         (r#""IpAddress": {"aws:SourceIp": "10.0.0.0/8"}"#, put().header("x-forwarded-for", "10.0.0.1"), false),
         (r#""IpAddress": {"aws:SourceIp": "10.0.0.0/8"}"#, put().header("sourceip", "10.0.0.1"), false),
         (r#""StringEquals": {"aws:username": "bob"}"#, put(), true),
@@ -599,7 +601,7 @@ async fn conditions_see_what_the_operation_sees() {
     fixture.send(tag("b")).await.is(403, "AccessDenied");
 }
 
-/// `.snapshot/monday/secret/k` shows `secret/k` as it was.
+/// `.snapshot/monday/secret/k` exposes an earlier state of `secret/k`.
 #[tokio::test]
 async fn paths_into_snapshots_are_no_way_round_what_is_denied() {
     let (fixture, _) = open().await;
@@ -656,7 +658,7 @@ async fn a_key_that_only_looks_like_a_path_into_a_snapshot_has_its_acl() {
     }
 }
 
-/// Whether a version, a lock or tags are named by the URL, by a document or by another object.
+/// Conditions apply whether the version, lock or tags come from the URL, the request body or a source object.
 #[tokio::test]
 async fn conditions_see_it_wherever_it_is_named() {
     let (fixture, _) = open().await;
@@ -713,7 +715,7 @@ async fn conditions_see_it_wherever_it_is_named() {
     }
 }
 
-/// Who appends to a few bytes writes them anew, and owns them.
+/// An append to an inline value rewrites the existing bytes, which makes the appender their owner.
 #[tokio::test]
 async fn who_appends_to_anothers_object_may_read_it() {
     let (fixture, _) = open().await;
@@ -746,7 +748,7 @@ async fn a_users_own_policies_see_the_tags_that_an_object_has() {
     fixture.send(get("secret")).await.is(403, "AccessDenied");
 }
 
-/// A plain PUT and GET ask the cluster no more than they did: the bucket is known, and the object says of itself what counts.
+/// Authorizing a plain PUT or GET needs no extra RPC: the bucket is cached, and the object's lookup returns the rest.
 #[tokio::test]
 async fn judging_takes_no_call_of_its_own() {
     for acls in [false, true] {

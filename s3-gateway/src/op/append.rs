@@ -1,4 +1,6 @@
-//! PutObject with `x-amz-write-offset-bytes` (S3 User Guide, "Appending data to objects"): there for directory buckets, here for every bucket that keeps no versions.
+//! PutObject with `x-amz-write-offset-bytes` (S3 User Guide, "Appending data to objects").
+//!
+//! Amazon S3 supports appends only in directory buckets. O3 supports them in every unversioned bucket.
 
 use bytes::Bytes;
 use http::header::{HeaderMap, HeaderValue};
@@ -20,36 +22,42 @@ use crate::response::Response;
 
 const OFFSET: &str = "x-amz-write-offset-bytes";
 
-/// Where a request wants its body to go; `None` where it makes a whole object.
+/// Returns the offset at which the request appends, or `None` if it writes a whole object.
 ///
 /// # Errors
-/// `InvalidArgument` where that is no number.
+/// `InvalidArgument` if the offset is not a number.
 pub(super) fn offset(headers: &HeaderMap) -> S3Result<Option<u64>> {
     let Some(text) = required_text(headers, OFFSET)? else { return Ok(None) };
-    let number =
-        text.parse().map_err(|_| S3Error::invalid_argument(OFFSET, text.as_bytes(), "a whole number is needed"));
+    let number = text
+        .parse()
+        .map_err(|_| S3Error::invalid_argument(OFFSET, text.as_bytes(), "the offset must be a non-negative integer"));
     number.map(Some)
 }
 
 fn other_length(offset: u64, length: u64) -> S3Error {
-    S3Error::new(S3Code::InvalidWriteOffset, format!("the object has {length} bytes, and the write begins at {offset}"))
+    S3Error::new(
+        S3Code::InvalidWriteOffset,
+        format!("the write offset {offset} does not match the object size {length}"),
+    )
 }
 
-/// What a commit failed with, as one who appends is told that another was faster.
+/// Maps a commit that failed because of a concurrent write to `InvalidWriteOffset`. Returns other errors unchanged.
 pub(super) fn raced(error: S3Error) -> S3Error {
     match error.cause.as_ref().map(|cause| cause.code) {
         Some(ErrorCode::KeyChanged | ErrorCode::KeyAlreadyExists) => {
-            S3Error::new(S3Code::InvalidWriteOffset, "the object has other bytes by now")
+            S3Error::new(S3Code::InvalidWriteOffset, "the object was modified by a concurrent write")
         }
         _ => error,
     }
 }
 
 impl<B: Backend> Gateway<B> {
-    /// The object to append to; `None` where there is none and the body is to make one.
+    /// Looks up the object to append to. Returns `None` if it does not exist and `offset` is 0, in which case the
+    /// request creates it.
     ///
     /// # Errors
-    /// `InvalidWriteOffset` where it does not end at `offset`; `NotImplemented` where it is encrypted, or is to be.
+    /// `InvalidWriteOffset` if the object does not end at `offset`. `NotImplemented` if the object is encrypted, or if
+    /// the request or the bucket asks for encryption.
     pub(super) async fn appended_to(
         &self,
         request: &Request,
@@ -68,7 +76,7 @@ impl<B: Backend> Gateway<B> {
             Err(error) if error.code == ErrorCode::KeyNotFound => return Err(other_length(offset, 0)),
             Err(error) => return Err(error.into()),
         };
-        let info = found.info.as_ref().ok_or_else(|| Error::internal("the OM's answer has no key"))?;
+        let info = found.info.as_ref().ok_or_else(|| Error::internal("the OM's lookup response has no key info"))?;
         if info.length != offset {
             return Err(other_length(offset, info.length));
         }
@@ -80,7 +88,7 @@ impl<B: Backend> Gateway<B> {
         Ok(Some(found))
     }
 
-    /// Puts a body behind an object's bytes. Of several that begin at the same place one is taken.
+    /// Appends the request body to an object. If several requests append at the same offset, only one succeeds.
     pub(super) async fn append_object(
         &self,
         place: Place,
@@ -91,7 +99,8 @@ impl<B: Backend> Gateway<B> {
         let info = found.info.unwrap_or_default();
         let bucket = self.bucket(&request, &place.bucket).await?;
         if found.is_inline && bucket.rules().ownership.has_acls() && info.owner != **request.identity.user() {
-            // Its bytes are written anew, and who writes owns: that is no way to what one may not read.
+            // Appending rewrites an inline value and makes the writer its owner. Require read access, so that an append
+            // cannot be used to gain it.
             self.decide_found(&request, &place, Action::GetObject, &info).await?;
         }
         if ![0, info.generation].contains(&conditions.if_generation) {
@@ -99,14 +108,14 @@ impl<B: Backend> Gateway<B> {
         }
         let conditions = om::Conditions { if_generation: info.generation, ..conditions };
         let mut meta = info.meta.unwrap_or_default();
-        // The same checksum as the object has, where it can be joined to that.
+        // Use the object's checksum algorithm if it is a CRC, because only CRCs can be combined.
         let kept = meta.checksum.as_ref().and_then(|sum| Algorithm::from_number(sum.algorithm));
         let kept = kept.filter(|kept| kept.is_crc()).unwrap_or(Algorithm::Crc64Nvme);
-        // What the request asks for is judged. What the object has stays, and nobody needs a right to set that anew.
+        // Authorize only the metadata that the request sets. The existing metadata is kept and needs no permission.
         let mut asked = object_meta::from_headers(&request.headers)?;
         self.own(&request, &bucket, &place.key, &mut asked).await?;
         meta.is_bucket_owners = asked.is_bucket_owners;
-        // Small bytes lie with the key's row and are written anew with those that come; others stay where they are.
+        // An inline value is rewritten together with the new bytes. Existing blocks stay in place.
         let (bucket, origin) = match found.is_inline {
             true => (self.kept_in(&bucket, &mut meta)?.into_owned(), Origin::Put),
             false => {

@@ -18,7 +18,7 @@ use crate::response::Response;
 use crate::time::http_date;
 use crate::xml::{Writer, document};
 
-/// Which attributes are asked for.
+/// The attributes that a request selects.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 struct Asked {
     etag: bool,
@@ -41,27 +41,26 @@ impl Asked {
                     b"StorageClass" => asked.class = true,
                     b"ObjectSize" => asked.size = true,
                     other => {
-                        let message =
-                            "ETag, Checksum, ObjectParts, StorageClass and ObjectSize are the attributes there are";
+                        let message = "the attribute must be ETag, Checksum, ObjectParts, StorageClass or ObjectSize";
                         return Err(S3Error::invalid_argument(NAME, other, message));
                     }
                 }
             }
         }
         match asked == Self::default() {
-            true => {
-                Err(S3Error::new(S3Code::InvalidRequest, "the header x-amz-object-attributes must name attributes"))
-            }
+            true => Err(S3Error::new(S3Code::InvalidRequest, "the x-amz-object-attributes header is missing or empty")),
             false => Ok(asked),
         }
     }
 }
 
-/// A number from a header; `default` where it is absent.
+/// Parses a numeric header. Returns `default` if the header is absent.
 fn number(headers: &HeaderMap, name: &str, default: u32) -> S3Result<u32> {
     let Some(value) = headers.get(name) else { return Ok(default) };
     let parsed = text(headers, name).and_then(|text| text.trim().parse::<u32>().ok());
-    parsed.ok_or_else(|| S3Error::invalid_argument(name, HeaderValue::as_bytes(value), "a whole number is needed"))
+    parsed.ok_or_else(|| {
+        S3Error::invalid_argument(name, HeaderValue::as_bytes(value), "the value must be a non-negative integer")
+    })
 }
 
 fn write_parts(out: &mut Writer, info: &om::KeyInfo, marker: u32, limit: u32) {
@@ -87,7 +86,7 @@ fn write_parts(out: &mut Writer, info: &om::KeyInfo, marker: u32, limit: u32) {
 }
 
 impl<B: Backend> Gateway<B> {
-    /// Attributes of an object without its bytes.
+    /// Returns an object's attributes without its data.
     pub(super) async fn get_object_attributes(&self, request: Request) -> S3Result<Response> {
         let asked = Asked::read(&request.headers)?;
         let limit = number(&request.headers, "x-amz-max-parts", LIST_LIMIT_MAX)?.min(LIST_LIMIT_MAX);

@@ -1,5 +1,6 @@
-//! What the operations need of the cluster: the client's calls, and writers and readers of bytes. One trait, so that every
-//! operation is tested without a cluster too ([`super::memory`]).
+//! The cluster interface that S3 operations use: the client's RPCs, and writers and readers of object data.
+//!
+//! The interface is a trait so that every operation can also be tested against an in-memory fake.
 
 use std::future::Future;
 use std::ops::Range;
@@ -12,42 +13,43 @@ use ozone_common::Error;
 
 use crate::response::Pieces;
 
-/// Takes the bytes of one object or part. Dropped before `finish`, nothing of it stays.
+/// Writes the data of one object or part. Dropping the writer before `finish` discards the data.
 pub(crate) trait ObjectWriter: Send + 'static {
-    /// Takes bytes; waits while the datanodes take what came before.
+    /// Writes `bytes`. Waits until the datanodes have accepted enough of the earlier data.
     fn write(&mut self, bytes: Bytes) -> impl Future<Output = Result<(), Error>> + Send;
-    /// See `KeyWriter::set_narrow`.
+    /// Switches between small buffers and a full transfer window. See `KeyWriter::set_narrow`.
     fn set_narrow(&mut self, _is_narrow: bool) -> impl Future<Output = Result<(), Error>> + Send {
         std::future::ready(Ok(()))
     }
-    /// Makes everything durable by the context's deadline and says what to commit. The writer's own context may have ended while the
-    /// bytes came.
+    /// Makes all data durable before the deadline of `ctx`, and returns the blocks to commit. Takes a new context
+    /// because the writer's original one may have expired while the body was being received.
     fn finish(self, ctx: &CallContext) -> impl Future<Output = Result<Written, Error>> + Send;
 }
 
-/// Gives the bytes of a range of one object.
+/// Reads a byte range of one object.
 pub(crate) trait ObjectReader: Pieces + 'static {
-    /// The next bytes, never none; `None` behind the last. Bounded by the context's deadline before the first of them.
+    /// Returns the next chunk, which is never empty, or `None` at the end of the range. The context's deadline applies
+    /// only until the first chunk arrives.
     fn next(&mut self) -> impl Future<Output = Result<Option<Bytes>, Error>> + Send;
 }
 
 macro_rules! backend {
-    ($($method:ident($request:ident) -> $answer:ty;)*) => {
-        /// The cluster, as the operations see it. Each method is the client's of that name.
+    ($($method:ident($request:ident) -> $response:ty;)*) => {
+        /// The cluster as S3 operations see it. Each method corresponds to the `Client` method of the same name.
         pub(crate) trait Backend: Clone + Send + Sync + 'static {
-            /// Of one object or part.
+            /// The writer of one object or part.
             type Writer: ObjectWriter;
-            /// Of a range of one object.
+            /// The reader of a byte range of one object.
             type Reader: ObjectReader;
             $(
-                #[doc = concat!("`Client::", stringify!($method), "`.")]
+                #[doc = concat!("See `Client::", stringify!($method), "`.")]
                 fn $method(
                     &self,
                     ctx: &CallContext,
                     request: om::$request,
-                ) -> impl Future<Output = Result<$answer, Error>> + Send;
+                ) -> impl Future<Output = Result<$response, Error>> + Send;
             )*
-            /// `Client::await_placement`.
+            /// See `Client::await_placement`.
             fn await_placement(
                 &self,
                 _ctx: &CallContext,
@@ -56,14 +58,14 @@ macro_rules! backend {
             ) -> impl Future<Output = Result<(), Error>> + Send {
                 std::future::ready(Ok(()))
             }
-            /// `Client::writer`.
+            /// See `Client::writer`.
             fn writer(
                 &self,
                 ctx: &CallContext,
                 bucket: &om::BucketInfo,
                 size_hint: Option<u64>,
             ) -> Result<Self::Writer, Error>;
-            /// `Client::reader`.
+            /// See `Client::reader`.
             fn reader(
                 &self,
                 ctx: &CallContext,
@@ -81,7 +83,7 @@ macro_rules! backend {
                     &self,
                     ctx: &CallContext,
                     request: om::$request,
-                ) -> impl Future<Output = Result<$answer, Error>> + Send {
+                ) -> impl Future<Output = Result<$response, Error>> + Send {
                     Client::$method(self, ctx, request)
                 }
             )*

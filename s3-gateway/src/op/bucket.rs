@@ -1,5 +1,6 @@
-//! Operations on buckets. Buckets made over S3 live in the volume `s3v`, those of a tenant's users in its own (S3 API, "ListBuckets", "CreateBucket", "HeadBucket",
-//! "DeleteBucket", "GetBucketLocation").
+//! Bucket operations (S3 API, "ListBuckets", "CreateBucket", "HeadBucket", "DeleteBucket", "GetBucketLocation").
+//!
+//! Buckets created through S3 are in the volume `s3v`, or in the tenant's volume if the user belongs to a tenant.
 
 use std::collections::HashMap;
 
@@ -24,16 +25,16 @@ use crate::response::Response;
 use crate::time::iso_8601;
 use crate::xml::{document, parse};
 
-/// LIMIT: bytes of the configuration of a new bucket, with 50 tags.
+/// LIMIT: maximum size of a CreateBucket configuration in bytes, enough for 50 tags.
 const CONFIGURATION_MAX: usize = 256 << 10;
-/// LIMIT: buckets of one answer (S3).
+/// LIMIT: maximum number of buckets in one ListBuckets response, as in S3.
 const BUCKETS_MAX: u32 = 10_000;
 static BUCKET_REGION: HeaderName = HeaderName::from_static("x-amz-bucket-region");
 static OBJECT_COUNT: HeaderName = HeaderName::from_static("x-ozone-object-count");
 static BYTES_USED: HeaderName = HeaderName::from_static("x-ozone-bytes-used");
 
 impl<B: Backend> Gateway<B> {
-    /// The user's buckets.
+    /// Lists the user's buckets.
     pub(super) async fn list_buckets(&self, request: Request) -> S3Result<Response> {
         let query = &request.query;
         let most = match query.number("max-buckets")? {
@@ -52,7 +53,7 @@ impl<B: Backend> Gateway<B> {
         let other_region = query.bytes("bucket-region").is_some_and(|region| region != self.config.region.as_bytes());
         let ctx = self.ctx(&request);
         let (user, account) = (ctx.user.as_deref().unwrap_or_default(), request.identity.account());
-        // Who was given policies is a user of an account, and its buckets are listed.
+        // Tenant admins and users with identity policies see all buckets of their account, not only their own.
         let is_of_account = account.policies.is_some() || account.is_tenant_admin;
         let mut buckets: Vec<om::BucketInfo> = Vec::new();
         let mut truncated = !other_region;
@@ -66,7 +67,7 @@ impl<B: Backend> Gateway<B> {
             };
             let page = match self.client.list_buckets(&ctx, list).await {
                 Ok(page) => page,
-                // The volume comes with its first bucket.
+                // The volume is created together with its first bucket.
                 Err(error) if error.code == ErrorCode::VolumeNotFound => om::BucketList::default(),
                 Err(error) => return Err(error.into()),
             };
@@ -99,7 +100,7 @@ impl<B: Backend> Gateway<B> {
         })))
     }
 
-    /// Makes a bucket.
+    /// Creates a bucket.
     pub(super) async fn create_bucket(&self, mut request: Request) -> S3Result<Response> {
         let (document, _reservation) = self.document(&mut request, CONFIGURATION_MAX).await?;
         let (ctx, address) = (self.ctx(&request), request.bucket_address()?);
@@ -115,7 +116,7 @@ impl<B: Backend> Gateway<B> {
             if !location.is_empty() && location != self.config.region {
                 return Err(S3Error::new(
                     S3Code::InvalidLocationConstraint,
-                    format!("the location constraint is not this server's region, `{}`", self.config.region),
+                    format!("the location constraint must match this server's region `{}`", self.config.region),
                 )
                 .detail("LocationConstraint", location));
             }
@@ -128,7 +129,7 @@ impl<B: Backend> Gateway<B> {
         let locks = locks.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"));
         let create = om::CreateBucket {
             address: Some(address),
-            // A tenant's was made with it.
+            // A tenant's volume is created together with the tenant.
             create_volume: **request.volume() == *S3_VOLUME,
             lock: locks.then(om::BucketLock::default),
             settings: self.first_settings(&request).await?,
@@ -150,18 +151,18 @@ impl<B: Backend> Gateway<B> {
         Response::ok().text(header::LOCATION, &format!("/{}", request.bucket()?))
     }
 
-    /// What a new bucket says about access to it: as its maker asks, else as this gateway's settings have it.
+    /// Returns a new bucket's access settings. Request headers override the gateway's configured defaults.
     async fn first_settings(&self, request: &Request) -> S3Result<Vec<om::Setting>> {
         const OWNERSHIP: &str = "x-amz-object-ownership";
         let ownership = match required_text(&request.headers, OWNERSHIP)? {
             Some(name) => Some(Ownership::parse(name).ok_or_else(|| {
-                let message = "BucketOwnerEnforced, BucketOwnerPreferred and ObjectWriter are possible";
+                let message = "object ownership must be BucketOwnerEnforced, BucketOwnerPreferred or ObjectWriter";
                 S3Error::invalid_argument(OWNERSHIP, name.as_bytes(), message)
             })?),
             None => match self.config.object_ownership {
                 ObjectOwnership::BucketOwnerEnforced => Some(Ownership::BucketOwnerEnforced),
                 ObjectOwnership::BucketOwnerPreferred => Some(Ownership::BucketOwnerPreferred),
-                // As S3 made buckets before April 2023: without controls.
+                // No ownership controls, which was S3's default before April 2023.
                 ObjectOwnership::ObjectWriter => None,
             },
         };
@@ -189,7 +190,7 @@ impl<B: Backend> Gateway<B> {
         Ok(settings)
     }
 
-    /// Whether a bucket is there, and how much it holds.
+    /// Checks that a bucket exists, and returns its object count and used bytes.
     pub(super) async fn head_bucket(&self, request: Request) -> S3Result<Response> {
         let info = om::InfoBucket { address: Some(request.bucket_address()?) };
         let bucket = self.client.info_bucket(&self.ctx(&request), info).await?;
@@ -218,7 +219,8 @@ impl<B: Backend> Gateway<B> {
         Ok(Response::no_content())
     }
 
-    /// To S3 a bucket of nothing but uploads under way is empty; to the OM they belong to somebody, who gives them up here.
+    /// Aborts all multipart uploads in a bucket. S3 considers a bucket that contains only incomplete uploads to be
+    /// empty, but the OM does not delete it until they are aborted.
     async fn abort_all_uploads(&self, ctx: &CallContext, address: &om::BucketAddress) -> S3Result<()> {
         loop {
             let list = om::ListUploads { bucket: Some(address.clone()), limit: LIST_LIMIT_MAX, ..Default::default() };
@@ -230,7 +232,7 @@ impl<B: Backend> Gateway<B> {
                     .await
                 {
                     Ok(om::Empty {}) => {}
-                    // Somebody was faster.
+                    // A concurrent request completed or aborted the upload.
                     Err(error) if error.code == ErrorCode::UploadNotFound => {}
                     Err(error) => return Err(error.into()),
                 }
@@ -241,7 +243,7 @@ impl<B: Backend> Gateway<B> {
         }
     }
 
-    /// Where a bucket is: S3 names no region where it is `us-east-1`.
+    /// Returns a bucket's region. As in S3, the result is empty for `us-east-1`.
     pub(super) async fn get_bucket_location(&self, request: Request) -> S3Result<Response> {
         let info = om::InfoBucket { address: Some(request.bucket_address()?) };
         self.client.info_bucket(&self.ctx(&request), info).await?;

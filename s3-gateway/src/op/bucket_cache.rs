@@ -1,9 +1,12 @@
-//! What requests have to know of their bucket (replication, durability, settings such as CORS), kept for a short while: a PUT or GET should not ask
-//! for it each time.
+//! A short-lived cache of bucket metadata (replication, durability and settings such as CORS), so that a PUT or GET
+//! does not have to query the OM for its bucket.
 //!
-//! A change of settings is in force everywhere after [`LIFE`], and at once where it was made. In the second half of its life a bucket is asked for anew
-//! by one request, while others go on with what is at hand; settings are answered again only where they changed. Writes are safe with what is old: a commit
-//! names the bucket's id, so that bytes written for one are refused by another of the same name, and whether a value may be inline is judged there too.
+//! A settings change takes effect immediately on the gateway that made it, and on all others within [`TTL`]. In the
+//! second half of an entry's TTL, one request refreshes the entry while the others keep using it. The OM resends the
+//! settings only if they changed.
+//!
+//! A stale entry is safe for writes. A commit includes the bucket ID, so the OM rejects data that was written for an
+//! earlier bucket of the same name. The OM also checks again whether a value may be stored inline.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -22,30 +25,33 @@ use tokio::sync::Semaphore;
 
 use super::settings::Settings;
 
-/// How long a bucket is believed to be as it was.
+/// How long a cache entry stays valid.
 const LIFE: Duration = Duration::from_secs(1);
-/// LIMIT: buckets kept, and names that no bucket has.
+/// LIMIT: maximum number of cached buckets, and separately of cached names of missing buckets.
 const BUCKETS_MAX: usize = 4096;
-/// LIMIT: questions to the OM under way for those who did not prove who they are.
+/// LIMIT: maximum number of concurrent OM lookups for anonymous requests.
 const STRANGERS_MAX: usize = 16;
 
-/// A bucket with all that is set for it.
+/// A bucket and its settings.
 #[derive(Debug)]
 pub(crate) struct Bucket {
     info: om::BucketInfo,
-    /// As policies call it: of a link the bucket that it leads to.
+    /// The name that policies use. For a link, this is the name of its source bucket.
     pub name: String,
-    /// Whose it is; of a link the owner of the bucket that it leads to.
+    /// The bucket's owner. For a link, this is the owner of its source bucket.
     pub owner: String,
-    /// Whether lists of rights are in force, which give what S3's rules say nothing of.
+    /// Whether native ACLs are enforced. They decide requests that the S3 rules neither allow nor deny.
     pub has_lists: bool,
-    /// Ready for use.
+    /// The bucket's decoded settings.
     pub settings: Arc<Settings>,
 }
 
 impl Bucket {
-    /// What it says about access, as that is judged for a user whose account is `volume`. To delete a link is a matter of the link, and all else one of the bucket that it leads to. One that
-    /// leads out of a tenant's volume leads to another account; links in that of S3 are how buckets of other volumes come to be its.
+    /// Returns the access rules that apply to `action` for a user whose account is `volume`.
+    ///
+    /// Deleting a link is authorized against the link itself, and every other action against its source bucket. A link
+    /// out of a tenant's volume leads to another account. A link in the S3 volume does not, because such links are how
+    /// buckets of other volumes are exposed through S3.
     pub fn rules_for(&self, action: Action, volume: &str) -> ozone_iam::Bucket<'_> {
         match (&self.info.source, action) {
             (Some(_), Action::DeleteBucket) => {
@@ -59,7 +65,7 @@ impl Bucket {
         }
     }
 
-    /// The same for what is not about the name.
+    /// Returns the bucket's access rules. For a link, these are the rules of its source bucket.
     pub fn rules(&self) -> ozone_iam::Bucket<'_> {
         self.settings.access.rules(&self.owner)
     }
@@ -73,7 +79,7 @@ impl Deref for Bucket {
 }
 
 struct Known {
-    /// When it was asked for.
+    /// When the lookup of this entry started.
     asked: Duration,
     refreshing: bool,
     bucket: Arc<Bucket>,
@@ -82,18 +88,20 @@ struct Known {
 #[derive(Default)]
 struct State {
     known: HashMap<String, Known>,
-    /// Names that no bucket had, and when. Only strangers are answered from here: who makes a bucket uses it at once.
+    /// Names of missing buckets, with the time of the lookup. Only anonymous requests use this negative cache, because
+    /// a user that creates a bucket expects to use it immediately.
     absent: HashMap<String, Duration>,
-    /// How often a bucket was forgotten: what was asked for before is not kept then.
+    /// Number of invalidations so far. A lookup that overlaps an invalidation does not cache its result.
     forgotten: u64,
 }
 
-/// What a bucket is kept under: its name, and where it is a tenant's, the volume before it. No bucket's name has a slash.
+/// Returns a bucket's cache key: its name, prefixed with `volume/` for a tenant's bucket. Keys are unambiguous because
+/// bucket names contain no slash.
 fn key<'a>(volume: &str, name: &'a str) -> Cow<'a, str> {
     if volume == S3_VOLUME { name.into() } else { format!("{volume}/{name}").into() }
 }
 
-/// Buckets looked up lately.
+/// A cache of recently looked up buckets.
 pub(crate) struct BucketCache {
     clock: Arc<dyn Clock>,
     state: Mutex<State>,
@@ -101,15 +109,16 @@ pub(crate) struct BucketCache {
 }
 
 impl BucketCache {
-    /// An empty one.
+    /// Creates an empty cache.
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self { clock, state: Mutex::default(), strangers: Semaphore::new(STRANGERS_MAX) }
     }
 
-    /// A bucket. `ask` asks the OM for it, given the revision of the settings that are known.
+    /// Returns a bucket from the cache, or calls `fetch` to get it from the OM. `fetch` receives the revision of the
+    /// cached settings.
     ///
     /// # Errors
-    /// Those of `ask`, where nothing is known that is young enough.
+    /// The errors of `fetch`, if the bucket does not exist or the cache has no valid entry to fall back on.
     pub async fn get<F>(&self, volume: &str, name: &str, ask: impl FnOnce(u64) -> F) -> Result<Arc<Bucket>, Error>
     where
         F: Future<Output = Result<om::BucketFound, Error>>,
@@ -156,10 +165,11 @@ impl BucketCache {
         }
     }
 
-    /// The same for somebody who did not prove who it is: however many ask, and for whatever names, the OM hears little of it.
+    /// Like [`BucketCache::get`], for an anonymous request. Caches missing buckets and limits concurrent lookups, so
+    /// that anonymous clients cannot overload the OM.
     ///
     /// # Errors
-    /// As [`BucketCache::get`]; `Overloaded` where too many ask.
+    /// Same as [`BucketCache::get`], and `Overloaded` if too many anonymous lookups are in flight.
     pub async fn get_for_stranger<F>(&self, name: &str, ask: impl FnOnce(u64) -> F) -> Result<Arc<Bucket>, Error>
     where
         F: Future<Output = Result<om::BucketFound, Error>>,
@@ -170,7 +180,7 @@ impl BucketCache {
         }
         let few = |known_settings| async move {
             let _permit = self.strangers.try_acquire().map_err(|_| {
-                Error::new(ErrorCode::Overloaded, "too many unsigned requests for buckets not used lately")
+                Error::new(ErrorCode::Overloaded, "too many concurrent anonymous requests for uncached buckets")
             })?;
             ask(known_settings).await
         };
@@ -183,12 +193,12 @@ impl BucketCache {
         found
     }
 
-    /// A bucket as it was known last, for what comes behind an answer.
+    /// Returns the cached bucket, even if its entry has expired. Used for work that follows the response.
     pub fn peek(&self, volume: &str, name: &str) -> Option<Arc<Bucket>> {
         self.state.lock().known.get(&*key(volume, name)).map(|known| known.bucket.clone())
     }
 
-    /// Forgets a bucket, since it is not what it was.
+    /// Removes a bucket that has changed from the cache.
     pub fn forget(&self, volume: &str, name: &str) {
         let name = &*key(volume, name);
         let mut state = self.state.lock();
@@ -199,7 +209,7 @@ impl BucketCache {
 }
 
 fn read(found: om::BucketFound, known: Arc<Settings>) -> Result<Bucket, Error> {
-    let info = found.info.ok_or_else(|| Error::internal("the OM found a bucket and does not say which"))?;
+    let info = found.info.ok_or_else(|| Error::internal("the OM's lookup response has no bucket info"))?;
     let address = info.source.as_ref().or(info.address.as_ref());
     let name = address.map_or_else(String::new, |address| address.bucket.clone());
     let settings = match info.settings == known.revision {
@@ -230,12 +240,12 @@ mod tests {
 
     use super::*;
 
-    /// An OM with one bucket, `b`, or none.
+    /// A cache in front of a fake OM that has either one bucket, `b`, or none.
     struct World {
         clock: Arc<ManualClock>,
         cache: BucketCache,
         answer: RefCell<Result<u64, ErrorCode>>,
-        /// Revisions that were known at each question.
+        /// The cached settings revision that each lookup sent.
         asked: RefCell<Vec<u64>>,
     }
 

@@ -1,4 +1,4 @@
-//! How objects of a bucket are encrypted whose writers do not say (S3 API, "PutBucketEncryption" and its GET and DELETE).
+//! A bucket's default encryption (S3 API, "PutBucketEncryption", "GetBucketEncryption", "DeleteBucketEncryption").
 
 use http::HeaderMap;
 use ozone_client::proto::om::v1::{self as om, SettingKind};
@@ -12,14 +12,14 @@ use crate::gateway::Gateway;
 use crate::response::Response;
 use crate::xml::{document, parse};
 
-/// LIMIT: bytes of a configuration.
+/// LIMIT: maximum size of an encryption configuration in bytes.
 const CONFIGURATION_MAX: usize = 16 << 10;
 const ROOT: &str = "ServerSideEncryptionConfiguration";
 
-/// How an object is to be stored: as the request says, else as the bucket does.
+/// Returns the encryption for a new object: the one in the request headers, or else the bucket's default.
 ///
 /// # Errors
-/// Those of [`writing`].
+/// The errors of [`writing`].
 pub(super) fn protection(headers: &HeaderMap, bucket: &Bucket) -> S3Result<Option<Protection>> {
     match (writing(headers)?, &bucket.settings.encryption) {
         (None, Some(default)) => named(default).map(Some),
@@ -36,10 +36,12 @@ fn read(bytes: &[u8]) -> S3Result<om::DefaultEncryption> {
     let root = parse(bytes, ROOT)?;
     root.only(&["Rule"])?;
     let mut rules = root.all("Rule");
-    let (Some(rule), None) = (rules.next(), rules.next()) else { return Err(malformed("one rule is needed")) };
+    let (Some(rule), None) = (rules.next(), rules.next()) else {
+        return Err(malformed("the configuration must contain exactly one Rule"));
+    };
     rule.only(&["ApplyServerSideEncryptionByDefault", "BucketKeyEnabled"])?;
     let default = rule.all("ApplyServerSideEncryptionByDefault").next();
-    let default = default.ok_or_else(|| malformed("a rule needs ApplyServerSideEncryptionByDefault"))?;
+    let default = default.ok_or_else(|| malformed("a Rule must contain ApplyServerSideEncryptionByDefault"))?;
     default.only(&["SSEAlgorithm", "KMSMasterKeyID"])?;
     let read = om::DefaultEncryption {
         algorithm: default.require("SSEAlgorithm")?.trim().to_owned(),
@@ -56,7 +58,7 @@ fn read(bytes: &[u8]) -> S3Result<om::DefaultEncryption> {
 }
 
 impl<B: Backend> Gateway<B> {
-    /// What is set.
+    /// Returns a bucket's default encryption.
     pub(super) async fn get_bucket_encryption(&self, request: Request) -> S3Result<Response> {
         let default: Option<om::DefaultEncryption> = self.setting(&request, SettingKind::Encryption).await?;
         let om::DefaultEncryption { algorithm, key, bucket_key } =
@@ -74,7 +76,7 @@ impl<B: Backend> Gateway<B> {
         })))
     }
 
-    /// Sets it.
+    /// Sets a bucket's default encryption.
     pub(super) async fn put_bucket_encryption(&self, mut request: Request) -> S3Result<Response> {
         let (document, _reservation) = self.document(&mut request, CONFIGURATION_MAX).await?;
         self.put_setting(&request, SettingKind::Encryption, &read(&document)?).await?;

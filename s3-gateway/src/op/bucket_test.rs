@@ -1,4 +1,4 @@
-//! Buckets and their settings.
+//! Tests of bucket operations and bucket settings.
 
 use ozone_common::config::TimeSpan;
 
@@ -88,7 +88,7 @@ async fn documents_are_within_the_bound_on_memory() {
             (call("PUT", "/new-bucket").body(configuration), (200, "")),
             (call("POST", "/bucket?delete").body(keys).header("content-md5", "5DKh5iefM5MSKvRILIuFwQ=="), (200, "")),
             (call("POST", "/bucket/k?uploadId=absent").body(list), (404, "NoSuchUpload")),
-            // Whose length nobody knows may become as long as documents can.
+            // A body of unknown length reserves the maximum document size.
             (call("PUT", "/new-bucket-2").body(configuration).header("transfer-encoding", "chunked"), (200, "")),
         ]
     };
@@ -128,7 +128,7 @@ async fn a_user_sees_its_buckets_page_by_page() {
     }
     let elsewhere = fixture.send(call("GET", "/?bucket-region=eu-west-1")).await.ok();
     assert!(elsewhere.all(LIST, "Name").is_empty());
-    // Before the first bucket there is no volume.
+    // The volume does not exist until the first bucket is created.
     fixture.twin.state.lock().buckets.clear();
     assert!(fixture.send(call("GET", "/")).await.ok().all(LIST, "Name").is_empty());
 }

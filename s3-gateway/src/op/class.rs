@@ -1,6 +1,8 @@
-//! Storage classes: an object may be kept in another way than its bucket says (S3 User Guide, "Understanding and managing Amazon S3 storage classes").
+//! Storage classes, which let an object use a different replication than its bucket (S3 User Guide, "Understanding and
+//! managing Amazon S3 storage classes").
 //!
-//! What a class means is a setting of the cluster. Beside `STANDARD_IA` the writer may say it, too, in a header of Apache Ozone's. The name is kept with the object either way.
+//! The configuration maps each class to a replication. With `STANDARD_IA`, the writer can also choose the replication
+//! through Apache Ozone's `x-amz-meta-storage-config` header. In both cases the class name is stored with the object.
 
 use std::borrow::Cow;
 
@@ -12,16 +14,17 @@ use crate::error::{S3Error, S3Result};
 use crate::gateway::Gateway;
 use crate::object_meta::STORAGE_CLASS;
 
-/// User metadata in which the writer says how its bytes are kept,
+/// The user metadata key through which a writer chooses the replication.
 const CONFIG: &str = "storage-config";
-/// and the class that it has to name.
+/// The only storage class for which `STORAGE_CONFIG_KEY` takes effect.
 const WITH_CONFIG: &str = "STANDARD_IA";
 
 impl<B: Backend> Gateway<B> {
-    /// A bucket as the writer of an object sees it, by the object's class; what that says of the bytes goes into the object's metadata.
+    /// Returns the bucket info to write an object with, adjusted for the object's storage class. Records the class's
+    /// replication in `meta`.
     ///
     /// # Errors
-    /// `InvalidArgument` where the writer names a replication that there is not.
+    /// `InvalidArgument` if the writer specifies an invalid replication.
     pub(super) fn kept_in<'b>(
         &self,
         bucket: &'b om::BucketInfo,
@@ -35,7 +38,8 @@ impl<B: Backend> Gateway<B> {
             None => self.config.storage_class(class)?,
         };
         let Some(asked) = asked else { return Ok(Cow::Borrowed(bucket)) };
-        // Whether the bucket takes inline values is a matter of how many copies they have there.
+        // The bucket's inline limit assumes its own replica count, so it does not apply if the class needs more
+        // replicas.
         let as_many = asked.small().min_replicas() <= bucket.replication.parse::<Replication>()?.small().min_replicas();
         meta.replication = asked.to_string();
         Ok(Cow::Owned(om::BucketInfo {
@@ -66,7 +70,7 @@ mod tests {
             ("GLACIER", "", "EC/rs-6-3-1024k@HDD"),
             ("STANDARD_IA", "", "RATIS/THREE"),
             ("STANDARD_IA", "rs-3-2-1024k@SSD", "EC/rs-3-2-1024k@SSD"),
-            // To others it is metadata as any.
+            // With other classes, the header is ordinary user metadata.
             ("STANDARD", "rs-3-2-1024k", "RATIS/THREE"),
             ("GLACIER", "anything", "EC/rs-6-3-1024k@HDD"),
         ] {

@@ -1,6 +1,7 @@
-//! CopyObject, and the source of UploadPartCopy (S3 API, "CopyObject").
+//! CopyObject, and the source handling that it shares with UploadPartCopy (S3 API, "CopyObject").
 //!
-//! A block belongs to one key, so a copy is a read and a write; the bytes pass through this process in a window of chunks.
+//! A block belongs to exactly one key, so a copy reads and rewrites the data. The data streams through the gateway in a
+//! bounded window of chunks.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -33,28 +34,30 @@ use crate::route::{key_name, percent_decode};
 use crate::time::iso_8601;
 use crate::xml::document;
 
-/// The header that names it.
+/// The header that names the source of a copy.
 pub(super) const COPY_SOURCE: &str = "x-amz-copy-source";
 
-/// Where a copy comes from.
+/// The source of a copy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct CopySource {
     pub bucket: String,
     pub key: Bytes,
-    /// Its id; empty = the latest.
+    /// The version ID, or empty for the latest version.
     pub version: String,
 }
 
 impl CopySource {
-    /// Reads the header `name`: `bucket/key` with or without `/` before it, encoded as in a form: `+` is a blank. S3 has it so, and
-    /// s5cmd relies on it; clients that mean a plus send `%2B`.
+    /// Parses the header `name`, which contains `bucket/key` with an optional leading `/`.
+    ///
+    /// The value is form-encoded, so `+` is a space and clients send `%2B` for a plus sign. S3 behaves this way, and
+    /// s5cmd relies on it.
     ///
     /// # Errors
-    /// `InvalidArgument`, `NoSuchVersion`.
+    /// `InvalidArgument` if the value is malformed, `InvalidURI` for bad percent-encoding, and `KeyTooLongError`.
     pub fn read(headers: &HeaderMap, name: &str) -> S3Result<Self> {
         let value = headers.get(name).map_or(&b""[..], |value| value.as_bytes());
         let invalid = |message: &'static str| S3Error::invalid_argument(name, value, message);
-        // The version is behind a literal `?`; one in the key is encoded.
+        // The version follows a literal `?`. A `?` within the key is percent-encoded.
         let (path, version) = match value.iter().position(|byte| *byte == b'?') {
             Some(at) => (&value[..at], Some(&value[at + 1..])),
             None => (value, None),
@@ -68,34 +71,34 @@ impl CopySource {
         };
         let path = percent_decode(path, true)?;
         let path = path.strip_prefix(b"/").unwrap_or(&path);
-        let at = path.iter().position(|byte| *byte == b'/').ok_or_else(|| invalid("bucket/key is needed"))?;
-        let bucket = std::str::from_utf8(&path[..at]).map_err(|_| invalid("the bucket's name is not valid"))?;
+        let at = path.iter().position(|byte| *byte == b'/').ok_or_else(|| invalid("the source must be bucket/key"))?;
+        let bucket = std::str::from_utf8(&path[..at]).map_err(|_| invalid("the bucket name is not valid UTF-8"))?;
         let key = Bytes::copy_from_slice(&path[at + 1..]);
         if bucket.is_empty() || key.is_empty() {
-            return Err(invalid("bucket/key is needed"));
+            return Err(invalid("the source must be bucket/key"));
         }
         key_name(key.clone())?;
         Ok(Self { bucket: bucket.to_owned(), key, version: version.to_owned() })
     }
 
-    /// As conditions of policies name it: without what may vary in how it is spelled.
+    /// Returns the source in the canonical form `bucket/key` that policy conditions match against.
     pub fn name(&self) -> Vec<u8> {
         [self.bucket.as_bytes(), b"/", &self.key].concat()
     }
 }
 
-/// A source that was found and whose conditions hold.
+/// A copy source that exists and satisfies the request's preconditions.
 pub(super) struct Found {
     pub source: CopySource,
-    /// Where it is, and by whose word it is read.
+    /// The source object, and the authorization with which it is read.
     place: Place,
     found: om::KeyFound,
     pub info: om::KeyInfo,
-    /// What opens it, where it is encrypted.
+    /// The decryption key, if the source is encrypted.
     lock: Option<Lock>,
 }
 
-/// Where the metadata of a copy comes from.
+/// Whether a copy takes its metadata or tags from the source or from the request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Directive {
     Copy,
@@ -113,10 +116,11 @@ impl Directive {
 }
 
 impl<B: Backend> Gateway<B> {
-    /// Looks a source up and judges the conditions on it.
+    /// Looks up the copy source and evaluates its preconditions.
     ///
     /// # Errors
-    /// `NoSuchKey`, `NoSuchBucket`, `PreconditionFailed`, and those of [`CopySource::read`] and [`required_text`].
+    /// `NoSuchKey`, `NoSuchBucket`, `PreconditionFailed`, and the errors of [`CopySource::from_header`] and
+    /// [`strict_text`].
     pub(super) async fn find_source(&self, request: &Request) -> S3Result<Found> {
         let headers = &request.headers;
         let source = CopySource::read(headers, COPY_SOURCE)?;
@@ -131,7 +135,7 @@ impl<B: Backend> Gateway<B> {
         let mut place = self.place_beside(request, &source.bucket, source.key.clone());
         let lookup = om::LookupKey { want_data: true, version: source.version.clone(), ..Default::default() };
         let found = self.seek(request, action, &mut place, lookup).await?;
-        let info = found.info.clone().ok_or_else(|| Error::internal("the OM's answer has no key"))?;
+        let info = found.info.clone().ok_or_else(|| Error::internal("the OM's lookup response has no key info"))?;
         match conditions.judge(&ETag::of(&info), info.modified_ms) {
             Verdict::Holds => {
                 let lock = self.keys.unlock(encryption_of(&info), source_key(headers)?.as_ref()).await?;
@@ -141,10 +145,10 @@ impl<B: Backend> Gateway<B> {
         }
     }
 
-    /// Copies a range of a source to blocks of the target's bucket.
+    /// Copies a byte range of the source into new blocks of the destination bucket, without committing them.
     ///
     /// # Errors
-    /// Those of reader and writer.
+    /// The errors of the reader and the writer.
     pub(super) async fn store_copy(
         &self,
         place: &Place,
@@ -168,18 +172,22 @@ impl<B: Backend> Gateway<B> {
             writer.write(bytes).await?;
         }
         if digester.length() != length {
-            return Err(Error::internal(format!("{} bytes of {length} could be copied", digester.length())).into());
+            return Err(Error::internal(format!(
+                "the copy source ended after {} of {length} bytes",
+                digester.length()
+            ))
+            .into());
         }
         let digests = digester.finish().await?;
         let (Some(md5), Some(checksum)) = (digests.md5, digests.kept) else {
-            return Err(Error::internal("a copy ended without its digests").into());
+            return Err(Error::internal("the copy finished without an MD5 or checksum").into());
         };
         let written = writer.finish(&place.ctx.renewed(self.timeout())).await?;
         let overhead = written.length - length;
         Ok(Stored { written, md5, checksum, named: None, salt, overhead, length })
     }
 
-    /// Makes an object of another one's bytes.
+    /// Creates an object by copying another object's data.
     pub(super) async fn copy_object(self: Arc<Self>, mut request: Request) -> S3Result<Response> {
         let mut place = self.place(&request)?;
         let directive = Directive::read(&request.headers, "x-amz-metadata-directive")?;
@@ -196,11 +204,11 @@ impl<B: Backend> Gateway<B> {
         if to_itself && !changes {
             return Err(S3Error::new(
                 S3Code::InvalidRequest,
-                "an object cannot be copied to itself without a change of its metadata, storage class or encryption",
+                "an object cannot be copied to itself without changing its metadata, storage class or encryption",
             ));
         }
         if found.info.length > PUT_LENGTH_MAX {
-            let message = format!("the source has more bytes than one copy may have: {PUT_LENGTH_MAX}");
+            let message = format!("the copy source exceeds the maximum of {PUT_LENGTH_MAX} bytes; use UploadPartCopy");
             return Err(S3Error::new(S3Code::InvalidRequest, message));
         }
         let source_meta = found.info.meta.clone().unwrap_or_default();
@@ -225,7 +233,7 @@ impl<B: Backend> Gateway<B> {
         }
         let bucket = self.bucket(&request, &place.bucket).await?;
         if tagging == Directive::Copy && (request.headers.contains_key(object_meta::TAGGING) || !tags.is_empty()) {
-            // Which tags it gets shows only now.
+            // The new object's tags are known only now, so authorize again for policies with conditions on tags.
             request.tags = Some(tags.clone());
             let given = self.decide_key(&request, &bucket, Action::PutObject, (&place.key, ""))?;
             request.admission = request.admission.and(given);
@@ -260,10 +268,10 @@ impl<B: Backend> Gateway<B> {
     }
 }
 
-/// `x-amz-checksum-algorithm`.
+/// Parses the `x-amz-checksum-algorithm` header.
 ///
 /// # Errors
-/// `InvalidRequest` where it is none of S3's.
+/// `InvalidRequest` if the algorithm is not supported.
 pub(super) fn asked_algorithm(headers: &HeaderMap) -> S3Result<Option<Algorithm>> {
     match headers.get("x-amz-checksum-algorithm") {
         None => Ok(None),

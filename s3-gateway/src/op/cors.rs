@@ -1,5 +1,7 @@
-//! Which pages of other origins browsers let in: the rules of a bucket (S3 API, "PutBucketCors" and its GET and DELETE; S3 User Guide, "Using
-//! cross-origin resource sharing"), preflights, and the headers that every answer to a page has.
+//! Cross-origin resource sharing (CORS): a bucket's rules, preflight requests, and the CORS headers of responses.
+//!
+//! See S3 API, "PutBucketCors", "GetBucketCors", "DeleteBucketCors", and S3 User Guide, "Using cross-origin resource
+//! sharing".
 
 use std::sync::Arc;
 
@@ -16,26 +18,26 @@ use crate::gateway::Gateway;
 use crate::response::Response;
 use crate::xml::{Element, document, parse};
 
-/// LIMIT: bytes of a configuration (S3).
+/// LIMIT: maximum size of a CORS configuration in bytes, as in S3.
 const CONFIGURATION_MAX: usize = 64 << 10;
-/// LIMIT: rules of a bucket (S3).
+/// LIMIT: maximum number of CORS rules per bucket, as in S3.
 const RULES_MAX: usize = 100;
 const ID_LENGTH_MAX: usize = 255;
 const METHODS: [&str; 5] = ["GET", "PUT", "POST", "DELETE", "HEAD"];
 static VARY: HeaderValue =
     HeaderValue::from_static("Origin, Access-Control-Request-Headers, Access-Control-Request-Method");
 
-/// A request by a page of another origin.
+/// The CORS-related parts of a cross-origin request.
 pub(crate) struct CrossOrigin {
     origin: HeaderValue,
-    /// That of the request that a preflight is about.
+    /// The request's method or, for a preflight, the method of the intended request.
     method: HeaderValue,
-    /// Those that it is to have.
+    /// The value of `Access-Control-Request-Headers`: the headers of the intended request.
     headers: Option<HeaderValue>,
 }
 
 impl CrossOrigin {
-    /// `None` where a browser would not say that it is one.
+    /// Extracts the CORS fields of a request. Returns `None` if the request has no `Origin` header.
     pub fn read(method: &http::Method, headers: &HeaderMap) -> Option<Self> {
         let asked = headers.get(header::ACCESS_CONTROL_REQUEST_METHOD).cloned();
         Some(Self {
@@ -45,7 +47,7 @@ impl CrossOrigin {
         })
     }
 
-    /// The first rule that lets it in, with the origin as that names it.
+    /// Returns the first rule that allows the request, and the origin pattern in that rule that matched.
     fn judge<'r>(&self, cors: &'r om::Cors) -> Option<(&'r Rule, &'r str)> {
         let (origin, method) = (self.origin.to_str().ok()?, self.method.to_str().ok()?);
         let headers = self.headers.as_ref().map_or(Ok(""), HeaderValue::to_str).ok()?.to_ascii_lowercase();
@@ -57,7 +59,7 @@ impl CrossOrigin {
         })
     }
 
-    /// Has the browser show an answer to its page, where a rule lets it.
+    /// Adds the CORS response headers to `out` if a rule allows the request.
     fn allow(&self, cors: &om::Cors, out: &mut HeaderMap) {
         let Some((rule, named)) = self.judge(cors) else { return };
         let mut put = |name: HeaderName, value: &str| {
@@ -85,7 +87,7 @@ impl CrossOrigin {
     }
 }
 
-/// Whether a text is what a pattern says, in which one `*` may stand for any characters.
+/// Returns true if `text` matches `pattern`, in which one `*` may stand for any sequence of characters.
 fn fits(pattern: &str, text: &str) -> bool {
     match pattern.split_once('*') {
         None => pattern == text,
@@ -99,7 +101,9 @@ fn read(bytes: &[u8]) -> S3Result<om::Cors> {
     let rules: Vec<Rule> = root.all("CORSRule").map(read_rule).collect::<S3Result<_>>()?;
     match rules.len() {
         1..=RULES_MAX => Ok(om::Cors { rules }),
-        count => Err(S3Error::new(S3Code::MalformedXML, format!("{count} rules; 1 to {RULES_MAX} are possible"))),
+        count => {
+            Err(S3Error::new(S3Code::MalformedXML, format!("expected 1 to {RULES_MAX} CORS rules, found {count}")))
+        }
     }
 }
 
@@ -116,11 +120,11 @@ fn read_rule(rule: &Element<'_>) -> S3Result<Rule> {
         max_age: rule.number("MaxAgeSeconds")?,
     };
     if rule.origins.is_empty() || rule.methods.is_empty() {
-        let message = "a rule needs an AllowedOrigin and an AllowedMethod";
+        let message = "a CORSRule must contain an AllowedOrigin and an AllowedMethod";
         return Err(S3Error::new(S3Code::MalformedXML, message));
     }
     if rule.id.len() > ID_LENGTH_MAX {
-        return invalid(format!("the ID of a rule has at most {ID_LENGTH_MAX} characters"));
+        return invalid(format!("the rule ID exceeds the maximum of {ID_LENGTH_MAX} characters"));
     }
     if let Some(method) = rule.methods.iter().find(|method| !METHODS.contains(&method.as_str())) {
         return invalid(format!("found unsupported HTTP method in CORS config; unsupported method is {method}"));
@@ -135,9 +139,7 @@ fn read_rule(rule: &Element<'_>) -> S3Result<Rule> {
     if let Some(name) =
         rule.exposed.iter().find(|name| HeaderName::from_bytes(name.as_bytes()).is_err() || name.contains('*'))
     {
-        return invalid(format!(
-            "ExposeHeader \"{name}\" is not the name of a header; wildcards are not supported there"
-        ));
+        return invalid(format!("ExposeHeader \"{name}\" must be a valid header name without wildcards"));
     }
     Ok(rule)
 }
@@ -167,25 +169,26 @@ fn write(cors: &om::Cors) -> Response {
 }
 
 impl<B: Backend> Gateway<B> {
-    /// A bucket's rules.
+    /// Returns a bucket's CORS rules.
     pub(super) async fn get_bucket_cors(&self, request: Request) -> S3Result<Response> {
         let cors: Option<om::Cors> = self.setting(&request, SettingKind::Cors).await?;
         cors.map(|cors| write(&cors)).ok_or_else(|| S3Code::NoSuchCORSConfiguration.into())
     }
 
-    /// Replaces them.
+    /// Replaces a bucket's CORS rules.
     pub(super) async fn put_bucket_cors(&self, mut request: Request) -> S3Result<Response> {
         let (bytes, _reservation) = self.document(&mut request, CONFIGURATION_MAX).await?;
         self.put_setting(&request, SettingKind::Cors, &read(&bytes)?).await?;
         Ok(Response::ok())
     }
 
-    /// The bucket that a page asks for, whoever uses that.
+    /// Looks up a bucket for a browser request, without authenticating the user.
     pub(super) async fn bucket_of_page(&self, id: &Arc<str>, bucket: &BucketName) -> S3Result<Arc<Bucket>> {
         self.find_bucket_for_stranger(&CallContext::new(id.clone(), None, self.timeout()), bucket).await
     }
 
-    /// Answers a browser that asks whether its page may send a request. The answer's headers come with those of every other.
+    /// Handles a CORS preflight request. [`Gateway::add_cors_headers`] adds the headers later, as for any other
+    /// response.
     pub(crate) async fn preflight(
         &self,
         id: &Arc<str>,
@@ -207,7 +210,7 @@ impl<B: Backend> Gateway<B> {
         let why = match bucket.as_ref().map(|bucket| &bucket.settings.cors) {
             Ok(Some(cors)) if asked.judge(cors).is_some() => return Ok(Response::ok()),
             Ok(Some(_)) => {
-                "this CORS request is not allowed: no rule of the bucket names its origin, method and headers"
+                "this CORS request is not allowed: no rule of the bucket matches its origin, method and headers"
             }
             Ok(None) => "CORS is not enabled for this bucket",
             Err(error) if error.code == S3Code::NoSuchBucket => "bucket not found",
@@ -216,7 +219,8 @@ impl<B: Backend> Gateway<B> {
         Err(S3Error::new(S3Code::AccessForbidden, format!("CORSResponse: {why}")))
     }
 
-    /// Gives an answer, be it a refusal, the headers without which a browser shows it to no page of another origin.
+    /// Adds CORS headers to a response, including an error response. Without them, a browser hides the response from a
+    /// page of another origin.
     pub(crate) async fn allow_origin(
         &self,
         id: &Arc<str>,
@@ -237,8 +241,8 @@ impl<B: Backend> Gateway<B> {
                     asked.allow(cors, out);
                 }
             }
-            // The request itself was answered; only its page does not see that.
-            Err(error) => tracing::debug!(request_id = %id, %error, "the CORS rules of a bucket are not known"),
+            // The request has already been served. The only effect is that the browser hides the response.
+            Err(error) => tracing::debug!(request_id = %id, %error, "failed to load the bucket's CORS rules"),
         }
     }
 }

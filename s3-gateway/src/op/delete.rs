@@ -1,4 +1,4 @@
-//! DeleteObject and DeleteObjects (S3 API pages of these names).
+//! DeleteObject and DeleteObjects (S3 API, "DeleteObject", "DeleteObjects").
 
 use std::time::{Duration, Instant};
 
@@ -25,17 +25,17 @@ use crate::route::key_name;
 use crate::time::parse_http_date;
 use crate::xml::{self, parse};
 
-/// LIMIT: bytes of a request for many keys: 1,000 of 1,024 bytes, escaped, have some 6 MiB.
+/// LIMIT: maximum size of a DeleteObjects body in bytes. 1,000 escaped keys of 1,024 bytes take about 6 MiB.
 const DELETE_MAX: usize = 8 << 20;
 
-/// How long one request may keep a thread without a pause.
+/// How long one request may occupy a runtime thread before it yields.
 const TURN: Duration = Duration::from_millis(5);
 
-/// What must be true of an object for it to be deleted.
+/// The preconditions of a conditional delete.
 #[derive(Clone, Default, PartialEq, Debug)]
 struct Only {
     etag: Option<String>,
-    /// Seconds since 1970, as milliseconds.
+    /// The expected modification time in milliseconds since the Unix epoch, compared at a precision of one second.
     modified_ms: Option<u64>,
     size: Option<u64>,
 }
@@ -47,7 +47,7 @@ impl Only {
 
     fn from_headers(headers: &HeaderMap) -> S3Result<Self> {
         let invalid = |name: &str, value: &str| {
-            S3Error::invalid_argument(name, value.as_bytes(), "the condition's value cannot be understood")
+            S3Error::invalid_argument(name, value.as_bytes(), "the value of the condition is malformed")
         };
         let (modified, size) = ("x-amz-if-match-last-modified-time", "x-amz-if-match-size");
         Ok(Self {
@@ -64,10 +64,10 @@ impl Only {
     }
 }
 
-/// One key of DeleteObjects.
+/// A key, or a version of a key, to delete.
 struct Named {
     key: Bytes,
-    /// Its id; empty = the key.
+    /// The version ID, or empty if the request names no version.
     version: String,
     only: Only,
 }
@@ -88,25 +88,25 @@ fn read_keys(bytes: &[u8]) -> S3Result<(Vec<Named>, bool)> {
                 None => None,
                 Some(text) => Some(
                     parse_http_date(text.as_bytes())
-                        .ok_or_else(|| malformed("LastModifiedTime is no date of HTTP".to_owned()))?,
+                        .ok_or_else(|| malformed("LastModifiedTime is not a valid HTTP date".to_owned()))?,
                 ),
             },
             size: match object.get("Size")? {
                 None => None,
-                Some(text) => Some(text.trim().parse().map_err(|_| malformed("Size is no number".to_owned()))?),
+                Some(text) => Some(text.trim().parse().map_err(|_| malformed("Size is not a number".to_owned()))?),
             },
         };
         let key = Bytes::copy_from_slice(object.require("Key")?.as_bytes());
         named.push(Named { key, version: object.get("VersionId")?.unwrap_or_default().to_owned(), only });
     }
     if named.is_empty() || named.len() > DELETE_KEYS_MAX {
-        return Err(malformed(format!("{} keys; 1 to {DELETE_KEYS_MAX} are possible", named.len())));
+        return Err(malformed(format!("expected 1 to {DELETE_KEYS_MAX} keys, found {}", named.len())));
     }
     Ok((named, quiet))
 }
 
 impl<B: Backend> Gateway<B> {
-    /// Deletes one key, or a version of it, where what `only` says is true of it.
+    /// Deletes one key or version if the entry's preconditions hold.
     async fn delete_if(
         &self,
         ctx: &CallContext,
@@ -122,7 +122,7 @@ impl<B: Backend> Gateway<B> {
             Some(etag) => must_match(etag),
         };
         if only.modified_ms.is_some() || only.size.is_some() {
-            // The OM does not judge these: they are judged here, and the deletion is of this generation only.
+            // The OM cannot check these conditions. Check them here, and delete only the generation that was checked.
             let lookup = om::LookupKey {
                 bucket: Some(bucket.clone()),
                 key: key.clone(),
@@ -130,7 +130,7 @@ impl<B: Backend> Gateway<B> {
                 ..Default::default()
             };
             let found = self.client.lookup_key(ctx, lookup).await?;
-            let info = found.info.ok_or_else(|| Error::internal("the OM's answer has no key"))?;
+            let info = found.info.ok_or_else(|| Error::internal("the OM's lookup response has no key info"))?;
             let other_time = only.modified_ms.is_some_and(|ms| ms / 1000 != info.modified_ms / 1000);
             let other_tag = conditions.if_generation != 0 && conditions.if_generation != info.generation;
             if other_time || other_tag || only.size.is_some_and(|size| size != info.length) {
@@ -149,7 +149,7 @@ impl<B: Backend> Gateway<B> {
         self.client.delete_key(ctx, delete).await.map_err(S3Error::of_change)
     }
 
-    /// Deletes an object; that it was there does not matter.
+    /// Deletes an object. An unconditional delete succeeds even if the object does not exist.
     pub(super) async fn delete_object(&self, request: Request) -> S3Result<Response> {
         let place = self.place(&request)?;
         let only = Only::from_headers(&request.headers)?;
@@ -163,7 +163,7 @@ impl<B: Backend> Gateway<B> {
         Ok(response)
     }
 
-    /// Deletes those keys and versions that have no conditions and good names, and answers for each.
+    /// Deletes entries that have valid names and no preconditions in one RPC, and returns a result for each.
     async fn delete_plain(
         &self,
         ctx: &CallContext,
@@ -182,7 +182,7 @@ impl<B: Backend> Gateway<B> {
         let delete = om::DeleteKeys { bucket: Some(bucket.clone()), keys, versions, bypass_governance };
         let om::DeleteKeysReply { errors, deleted } = self.client.delete_keys(ctx, delete).await?;
         if errors.len() != named.len() || deleted.len() != named.len() {
-            return Err(Error::internal("the OM answered for another number of keys than were named").into());
+            return Err(Error::internal("the OM's DeleteKeys response has the wrong number of results").into());
         }
         let outcome = |(error, deleted): (proto::common::v1::Error, om::KeyDeleted)| match error.code {
             0 => Ok(deleted),
@@ -191,7 +191,8 @@ impl<B: Backend> Gateway<B> {
         Ok(errors.into_iter().zip(deleted).map(outcome).collect())
     }
 
-    /// Deletes what a document names, each for itself: what may be done with one key says nothing of the next.
+    /// Deletes the entries of a DeleteObjects request. Authorizes each entry separately, because permissions can differ
+    /// by key.
     async fn delete_named(&self, request: &Request, named: &[Named]) -> S3Result<Vec<S3Result<om::KeyDeleted>>> {
         let bucket = self.bucket(request, request.bucket()?.as_str()).await?;
         let address = request.bucket_address()?;
@@ -206,7 +207,7 @@ impl<B: Backend> Gateway<B> {
         let mut turn = Instant::now();
         for named in named {
             admissions.push(judge(named));
-            // Policies may be long, and others wait for this thread.
+            // Evaluating long policies for many keys can starve other tasks on this thread.
             if turn.elapsed() > TURN {
                 tokio::task::yield_now().await;
                 turn = Instant::now();
@@ -215,7 +216,7 @@ impl<B: Backend> Gateway<B> {
         let mut outcomes: Vec<Option<S3Result<om::KeyDeleted>>> = named.iter().map(|_| None).collect();
         for by in [Admission::ByRules, Admission::ByLists] {
             let ctx = request.context_by(by, self.timeout());
-            // Keys first: a version of one of them may be named beside it.
+            // Delete keys before versions, because a request may name both a key and one of its versions.
             for with_version in [false, true] {
                 let is_meant = |at: &usize| {
                     let named = &named[*at];
@@ -246,10 +247,11 @@ impl<B: Backend> Gateway<B> {
 
     /// Deletes up to 1,000 objects.
     pub(super) async fn delete_objects(&self, mut request: Request) -> S3Result<Response> {
+        // Require a checksum, so that a body that was corrupted in transit cannot delete the wrong keys.
         if !request.headers.contains_key("content-md5") && request.body.announced_checksum().is_none() {
             return Err(S3Error::new(
                 S3Code::InvalidRequest,
-                "a Content-MD5 or x-amz-checksum- header is needed: a document that came to harm must not delete anything",
+                "DeleteObjects requires a Content-MD5 or x-amz-checksum-* header",
             ));
         }
         let (document, _reservation) = self.document(&mut request, DELETE_MAX).await?;

@@ -1,4 +1,4 @@
-//! Encrypted objects through every operation that reads or writes them.
+//! Tests of server-side encryption in every operation that reads or writes object data.
 
 use std::net::IpAddr;
 
@@ -19,7 +19,7 @@ fn pattern(length: usize) -> Bytes {
 }
 
 impl Call {
-    /// With a key of the client's, in headers that begin with `prefix`.
+    /// Adds SSE-C headers with a customer-provided key. The header names start with `prefix`.
     fn customer(self, prefix: &str, key: u8) -> Self {
         let name = |rest: &str| format!("{prefix}server-side-encryption-customer-{rest}");
         self.header(&name("algorithm"), "AES256")
@@ -28,7 +28,7 @@ impl Call {
     }
 }
 
-/// A gateway whose KMS is a file with the key `payroll`.
+/// Returns a gateway whose KMS is a file that contains the key `payroll`.
 async fn fixture() -> (Fixture, tempfile::TempDir) {
     use std::io::Write;
     use std::os::unix::fs::PermissionsExt;
@@ -40,7 +40,7 @@ async fn fixture() -> (Fixture, tempfile::TempDir) {
     (fixture, folder)
 }
 
-/// The kinds there are, as requests ask for them.
+/// Adds the headers that request the given kind of encryption for a write.
 fn protected(kind: &str, call: Call) -> Call {
     match kind {
         "SSE-S3" => call.header(ALGORITHM, "AES256"),
@@ -49,7 +49,7 @@ fn protected(kind: &str, call: Call) -> Call {
     }
 }
 
-/// As reads must ask.
+/// Adds the headers that are needed to read an object with the given kind of encryption.
 fn read(kind: &str, call: Call) -> Call {
     if kind == "SSE-C" { call.customer("x-amz-", 1) } else { call }
 }
@@ -65,7 +65,7 @@ fn tells(kind: &str, answer: &Answer) {
 }
 
 impl Fixture {
-    /// Whether `bytes` lie somewhere in the cluster as they are.
+    /// Returns true if the cluster stores `bytes` anywhere in plaintext.
     fn holds(&self, bytes: &[u8]) -> bool {
         self.twin.stored().iter().any(|value| value.windows(bytes.len()).any(|window| window == bytes))
     }
@@ -93,7 +93,7 @@ async fn each_kind_is_stored_encrypted_and_reads_back() {
         }
     }
     fixture.put("plain", pattern(100)).await;
-    assert!(fixture.holds(&pattern(20)), "else the test would find nothing anywhere");
+    assert!(fixture.holds(&pattern(20)), "the check must detect unencrypted data");
 }
 
 #[tokio::test]
@@ -107,13 +107,13 @@ async fn ranges_and_parts() {
         let mut list = String::new();
         for number in 1..=2 {
             let uri = format!("/bucket/big?partNumber={number}&uploadId={upload}");
-            // A part sent again is encrypted anew.
+            // A part that is uploaded again is encrypted again.
             for _ in 0..2 {
                 let put = fixture.send(read(kind, call("PUT", &uri)).body(part.clone())).await.ok();
                 tells(kind, &put);
                 if number == 2 {
                     let sealed = fixture.twin.part("bucket", "big", &upload, 2);
-                    assert_ne!(sealed, fixture.twin.part("bucket", "big", &upload, 1), "the same bytes look different");
+                    assert_ne!(sealed, fixture.twin.part("bucket", "big", &upload, 1), "ciphertexts must differ");
                 }
             }
             list += &format!("<Part><PartNumber>{number}</PartNumber><ETag>{}</ETag></Part>", hex::encode(md5(&part)));
@@ -165,7 +165,7 @@ async fn copies_are_encrypted_anew_whatever_the_kinds() {
     let itself = || call("PUT", "/bucket/from").header("x-amz-copy-source", "bucket/from");
     fixture.send(itself()).await.is(400, "InvalidRequest");
     fixture.send(itself().header(ALGORITHM, "AES256")).await.ok();
-    assert_eq!(fixture.get("from").await.ok().header(ALGORITHM), Some("AES256"), "to encrypt it is a change");
+    assert_eq!(fixture.get("from").await.ok().header(ALGORITHM), Some("AES256"), "encryption counts as a change");
 }
 
 #[tokio::test]
@@ -239,7 +239,8 @@ async fn a_bucket_says_how_objects_are_encrypted_whose_writers_do_not() {
     assert_eq!(fixture.get("k").await.ok().body, "by default");
 }
 
-/// S3 takes keys over TLS alone. On this host nobody reads along.
+/// S3 accepts customer-provided keys only over TLS. O3 also accepts them over loopback, which cannot be intercepted
+/// from the network.
 #[tokio::test]
 async fn keys_that_others_could_read_on_their_way_are_refused() {
     let (here, elsewhere): (IpAddr, IpAddr) = ("::ffff:127.0.0.1".parse().unwrap(), "192.0.2.1".parse().unwrap());

@@ -21,13 +21,14 @@ use crate::gateway::Gateway;
 use crate::range::{ByteRange, NotSatisfiable};
 use crate::response::{Pieces, Response};
 
-/// Look-ups of an object that is replaced again and again before its first byte is there.
+/// Maximum number of lookups for an object that keeps being overwritten before its first byte is read.
 const ATTEMPTS_MAX: u32 = 4;
 
-/// Bytes of a response that need no flow while they go out: not more than a connection's buffers hold in any case.
+/// Maximum size in bytes of a response that is sent without holding a memory reservation. A connection's buffers hold
+/// this much anyway.
 const SMALL_MAX: usize = 64 << 10;
 
-/// What of an object is asked for.
+/// The portion of an object that a request selects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Wanted {
     Whole,
@@ -44,13 +45,14 @@ impl Wanted {
         if range.is_some() {
             return Err(S3Error::new(
                 S3Code::InvalidRequest,
-                "a Range header and partNumber together are not possible",
+                "cannot specify both a Range header and the partNumber parameter",
             ));
         }
         object::part_number(text).map(Self::Part)
     }
 
-    /// Which of the object's bytes to ask the OM for; the length may not be known yet.
+    /// Returns the offset and length of the data to request from the OM, before the object's size is known. A length of
+    /// 0 means up to the end of the object.
     fn hint(self) -> (u64, u64) {
         match self {
             Self::Range(ByteRange::From(first, Some(last))) => (first, last.saturating_sub(first).saturating_add(1)),
@@ -59,7 +61,7 @@ impl Wanted {
         }
     }
 
-    /// The bytes, where they are not the whole object, and the part they are.
+    /// Returns the selected byte range (`None` for the whole object), and the part if the request selects one.
     fn resolve(self, info: &om::KeyInfo) -> S3Result<(Option<Range<u64>>, Option<&om::PartInfo>)> {
         match self {
             Self::Whole => Ok((None, None)),
@@ -73,7 +75,7 @@ impl Wanted {
                 let start = before.map(|part| part.length).sum::<u64>();
                 match info.parts.iter().find(|part| part.part == number) {
                     Some(part) => Ok((Some(start..start + part.length), Some(part))),
-                    None => Err(S3Error::new(S3Code::InvalidPartNumber, "the object has no part of this number")
+                    None => Err(S3Error::new(S3Code::InvalidPartNumber, "the object has no part with this number")
                         .detail("PartNumberRequested", number.to_string())
                         .detail("ActualPartCount", info.parts.len().max(1).to_string())),
                 }
@@ -82,7 +84,7 @@ impl Wanted {
     }
 }
 
-/// How an object is encrypted.
+/// Returns an object's encryption metadata, or `None` if it is not encrypted.
 pub(super) fn encryption_of(info: &om::KeyInfo) -> Option<&om::Encryption> {
     info.meta.as_ref()?.encryption.as_ref()
 }
@@ -95,18 +97,19 @@ fn not_satisfiable(length: u64) -> S3Error {
     }
 }
 
-/// An answer's headers, and the bytes to put behind them.
+/// The headers of a response, and the byte range to send as its body.
 struct Answer {
     response: Response,
     length: u64,
     range: Range<u64>,
 }
 
-/// Judges conditions and ranges. `Ok(Err(_))` is the answer where no bytes follow.
+/// Evaluates preconditions and ranges, and builds the response headers. `Ok(Err(_))` is a complete response without a
+/// body (304 Not Modified).
 fn answer(request: &Request, wanted: Wanted, info: &om::KeyInfo) -> S3Result<Result<Answer, Response>> {
-    // A page could make a script of what somebody put there as an image.
+    // An anonymous override of `Content-Type` would let a web page run an uploaded image as a script.
     if request.identity.means() == Means::Nothing && request.query.names().any(|name| name.starts_with(b"response-")) {
-        let message = "headers of the answer can be chosen in signed requests only";
+        let message = "response-* header overrides cannot be used in anonymous requests";
         return Err(S3Error::new(S3Code::InvalidRequest, message));
     }
     if let Some(response) = object::judge(&request.headers, info)? {
@@ -124,7 +127,7 @@ fn answer(request: &Request, wanted: Wanted, info: &om::KeyInfo) -> S3Result<Res
     if object::wants_checksum(&request.headers) {
         let whole = info.meta.as_ref().and_then(|meta| meta.checksum.as_ref());
         match (part, &range) {
-            // The part's value, of the kind that the object's is made of.
+            // Return the part's checksum value, with the checksum type of the whole object.
             (Some(part), _) => {
                 let composite = whole.is_some_and(|sum| sum.composite);
                 let sum = part.checksum.clone().map(|sum| om::Checksum { composite, parts: 0, ..sum });
@@ -132,7 +135,7 @@ fn answer(request: &Request, wanted: Wanted, info: &om::KeyInfo) -> S3Result<Res
             }
             (None, None) => object::put_checksum(&mut response.headers, whole),
             (None, Some(_)) if part_wanted => object::put_checksum(&mut response.headers, whole),
-            // No checksum is that of some bytes in the middle.
+            // No checksum is stored for an arbitrary range.
             (None, Some(_)) => {}
         }
     }
@@ -150,7 +153,7 @@ fn answer(request: &Request, wanted: Wanted, info: &om::KeyInfo) -> S3Result<Res
 }
 
 impl<B: Backend> Gateway<B> {
-    /// Reads a range of an object that was found, which `lock` opens where it is encrypted.
+    /// Returns a reader for a byte range of an object that has been looked up. `lock` decrypts an encrypted object.
     pub(super) fn read(
         &self,
         ctx: &CallContext,
@@ -189,7 +192,7 @@ impl<B: Backend> Gateway<B> {
         refuse_marker(self.seek(request, action(request), place, lookup).await?, version)
     }
 
-    /// An object's metadata.
+    /// Returns an object's metadata.
     pub(super) async fn head_object(&self, request: Request) -> S3Result<Response> {
         let mut place = self.place(&request)?;
         let wanted = Wanted::read(&request)?;
@@ -205,23 +208,23 @@ impl<B: Backend> Gateway<B> {
         }
     }
 
-    /// An object, or a range of it.
+    /// Returns an object, or a range of it.
     pub(super) async fn get_object(&self, request: Request) -> S3Result<Response> {
         let mut place = self.place(&request)?;
         let wanted = Wanted::read(&request)?;
         for _ in 1..ATTEMPTS_MAX {
             match self.try_get(&request, &mut place, wanted).await? {
                 Ok(response) => return Ok(response),
-                // It was replaced between the look-up and the first byte.
+                // The object was overwritten between the lookup and the first byte.
                 Err(error) => {
-                    tracing::debug!(%error, request_id = &*place.ctx.request_id, "an object is looked up anew")
+                    tracing::debug!(%error, request_id = &*place.ctx.request_id, "object changed; retrying the lookup")
                 }
             }
         }
         self.try_get(&request, &mut place, wanted).await?.map_err(S3Error::from)
     }
 
-    /// Says when the object expires. Where its bucket has no settings, nobody is asked.
+    /// Sets the `x-amz-expiration` header. Skips the bucket lookup if the bucket has no settings.
     async fn put_expiration(
         &self,
         response: &mut Response,
@@ -240,10 +243,10 @@ impl<B: Backend> Gateway<B> {
         Ok(())
     }
 
-    /// The inner error is one after which another look-up may help.
+    /// Makes one attempt at a GET. An inner error means that the object changed, so a new lookup may succeed.
     async fn try_get(&self, request: &Request, place: &mut Place, wanted: Wanted) -> S3Result<Result<Response, Error>> {
         let found = self.look_up(request, place, wanted, true).await?;
-        let info = found.info.as_ref().ok_or_else(|| Error::internal("the OM's answer has no key"))?;
+        let info = found.info.as_ref().ok_or_else(|| Error::internal("the OM's lookup response has no key info"))?;
         let lock = self.keys.unlock(encryption_of(info), reading(&request.headers)?.as_ref()).await?;
         let Answer { mut response, length, range } = match answer(request, wanted, info)? {
             Ok(answer) => answer,
@@ -256,10 +259,10 @@ impl<B: Backend> Gateway<B> {
         let mut reader = self.read(&place.ctx, &place.address(), &found, range, lock.as_ref())?;
         let flow = self.memory.flow(length.min(self.read_window())).await?;
         reader.set_window(flow.window());
-        // An error before the first byte is still an answer of its own.
+        // Read the first chunk before sending the headers, so that an early failure can still become an error response.
         let first = match reader.next().await {
             Ok(Some(first)) => first,
-            Ok(None) => return Err(Error::internal("a reader ended early").into()),
+            Ok(None) => return Err(Error::internal("the object reader ended before the first byte").into()),
             Err(error) if error.code == ErrorCode::KeyChanged => return Ok(Err(error)),
             Err(error) => return Err(error.into()),
         };

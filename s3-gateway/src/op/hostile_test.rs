@@ -1,10 +1,10 @@
-//! Every operation of the router with hostile documents, lengths that lie, and paths that try to leave their bucket.
+//! Tests every routed operation with malicious documents, false content lengths and path traversal attempts.
 
 use super::admit_test::{open, sample, state};
 use super::test_support::{Call, base64_md5, call};
 use crate::route::{Op, every_request};
 
-/// A request of each operation that reads a body, and the body.
+/// Returns a sample request, and its body, for each operation that reads a body.
 fn with_bodies(upload: &str) -> Vec<(Op, Call, String)> {
     let mut all = Vec::new();
     for op in Op::ALL.iter().copied() {
@@ -53,7 +53,7 @@ async fn no_document_has_entities_or_any_depth() {
 #[tokio::test]
 async fn no_body_has_another_length_than_it_says() {
     let (fixture, upload) = open().await;
-    // For the form, which is nobody's.
+    // The PostObject sample is anonymous, so it needs a publicly writable bucket.
     fixture.send(call("PUT", "/bucket?acl").header("x-amz-acl", "public-read-write")).await.ok();
     let before = state(&fixture);
     for (op, plain, body) in with_bodies(&upload) {
@@ -66,7 +66,7 @@ async fn no_body_has_another_length_than_it_says() {
     assert_eq!(state(&fixture), before);
 }
 
-/// Both buckets are one user's: no rule would stop a path that found its way across.
+/// One user owns both buckets, so authorization would not hide a successful path traversal.
 #[tokio::test]
 async fn no_path_leads_into_another_bucket() {
     let (fixture, upload) = open().await;

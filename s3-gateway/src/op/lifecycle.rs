@@ -1,5 +1,8 @@
-//! When objects go by themselves (S3 API, "PutBucketLifecycleConfiguration" and its GET and DELETE; S3 User Guide, "Lifecycle configuration
-//! elements"). The OM's leader does what is said here.
+//! Lifecycle configuration, which expires objects and aborts incomplete uploads. This module parses and stores the
+//! rules, and the OM leader enforces them.
+//!
+//! See S3 API, "PutBucketLifecycleConfiguration", "GetBucketLifecycleConfiguration", "DeleteBucketLifecycle", and S3
+//! User Guide, "Lifecycle configuration elements".
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -18,12 +21,12 @@ use crate::route::percent_encode;
 use crate::time::{http_date, iso_8601, parse_iso_8601};
 use crate::xml::{Element, Writer, document, parse};
 
-/// LIMIT: bytes of a configuration: a thousand rules, most of which are short.
+/// LIMIT: maximum size of a lifecycle configuration in bytes, enough for 1,000 mostly short rules.
 const CONFIGURATION_MAX: usize = 512 << 10;
-/// LIMIT: rules of a bucket (S3).
+/// LIMIT: maximum number of lifecycle rules per bucket, as in S3.
 const RULES_MAX: usize = 1000;
 const ID_LENGTH_MAX: usize = 255;
-/// Most earlier versions that a rule can keep (S3).
+/// Maximum number of noncurrent versions that a rule can retain, as in S3.
 const KEEP_MAX: u32 = 100;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 const ROOT: &str = "LifecycleConfiguration";
@@ -44,7 +47,7 @@ fn read(bytes: &[u8], rng: &dyn Rng) -> S3Result<om::Lifecycle> {
     root.only(&["Rule"])?;
     let mut rules: Vec<Rule> = root.all("Rule").map(read_rule).collect::<S3Result<_>>()?;
     if !(1..=RULES_MAX).contains(&rules.len()) {
-        return malformed("a configuration has 1 to 1,000 rules");
+        return malformed("a lifecycle configuration must contain 1 to 1,000 rules");
     }
     let mut ids = BTreeSet::new();
     for rule in &mut rules {
@@ -66,7 +69,7 @@ fn read_rule(element: &Element<'_>) -> S3Result<Rule> {
     let disabled = match element.require("Status")? {
         "Enabled" => false,
         "Disabled" => true,
-        _ => return malformed("the status of a rule is Enabled or Disabled"),
+        _ => return malformed("the Status of a rule must be Enabled or Disabled"),
     };
     let mut rule = Rule { id: element.get("ID")?.unwrap_or_default().to_owned(), disabled, ..Rule::default() };
     if rule.id.chars().count() > ID_LENGTH_MAX {
@@ -76,7 +79,7 @@ fn read_rule(element: &Element<'_>) -> S3Result<Rule> {
     match (element.get("Prefix")?, element.child("Filter")?) {
         (Some(prefix), None) => (rule.prefix, rule.prefix_alone) = (prefix.to_owned(), true),
         (None, Some(filter)) => read_filter(filter, &mut rule)?,
-        _ => return malformed("a rule has a Filter, or a Prefix"),
+        _ => return malformed("a rule must contain either a Filter or a Prefix"),
     }
     if let Some(action) = element.child(expire)? {
         read_expiration(action, &mut rule)?;
@@ -103,8 +106,8 @@ fn read_rule(element: &Element<'_>) -> S3Result<Rule> {
     }
     let expires = rule.expire_days != 0 || rule.expire_ms.is_some() || rule.expire_marker;
     if moves {
-        // Passed over, it would be taken for granted.
-        return Err(S3Error::not_implemented("the transition of objects to another storage class"));
+        // Reject transitions instead of ignoring them, because the client would assume that they take effect.
+        return Err(S3Error::not_implemented("transitioning objects to another storage class"));
     }
     if !expires && rule.noncurrent_days == 0 && rule.abort_days == 0 {
         return refused(S3Code::InvalidRequest, "at least one action needs to be specified in a rule");
@@ -114,7 +117,7 @@ fn read_rule(element: &Element<'_>) -> S3Result<Rule> {
         return refused(S3Code::InvalidRequest, "ExpiredObjectDeleteMarker cannot be specified with tags");
     }
     if rule.abort_days != 0 && (by_size || !rule.tags.is_empty()) {
-        let message = "AbortIncompleteMultipartUpload cannot be specified with tags or sizes of objects";
+        let message = "AbortIncompleteMultipartUpload cannot be specified with tags or object sizes";
         return refused(S3Code::InvalidRequest, message);
     }
     Ok(rule)
@@ -125,7 +128,7 @@ fn read_filter(filter: &Element<'_>, rule: &mut Rule) -> S3Result<()> {
     let all = ["And", "Prefix", "Tag", "ObjectSizeGreaterThan", "ObjectSizeLessThan"];
     filter.only(&all)?;
     if filter.count() > 1 {
-        return malformed("a Filter holds one condition; And joins several");
+        return malformed("a Filter can contain only one condition; use And to combine several");
     }
     let of = and.unwrap_or(filter);
     of.only(&all[1..])?;
@@ -152,21 +155,21 @@ fn read_filter(filter: &Element<'_>, rule: &mut Rule) -> S3Result<()> {
 fn read_expiration(action: &Element<'_>, rule: &mut Rule) -> S3Result<()> {
     action.only(&["Days", "Date", "ExpiredObjectDeleteMarker"])?;
     if action.count() != 1 {
-        return malformed("an Expiration has either Days, a Date or ExpiredObjectDeleteMarker");
+        return malformed("an Expiration must contain exactly one of Days, Date and ExpiredObjectDeleteMarker");
     }
     rule.expire_ms = date(action)?;
     match action.get("ExpiredObjectDeleteMarker")?.map(str::trim) {
         None if rule.expire_ms.is_some() => {}
         None => rule.expire_days = days(action, "Days")?,
         Some("true") => rule.expire_marker = true,
-        Some(_) => return malformed("ExpiredObjectDeleteMarker can be true"),
+        Some(_) => return malformed("ExpiredObjectDeleteMarker must be true if it is present"),
     }
     Ok(())
 }
 
 fn days(action: &Element<'_>, name: &str) -> S3Result<u32> {
     let days: i64 =
-        action.number(name)?.ok_or_else(|| S3Error::new(S3Code::MalformedXML, format!("{name} is needed")))?;
+        action.number(name)?.ok_or_else(|| S3Error::new(S3Code::MalformedXML, format!("{name} is required")))?;
     match u32::try_from(days).ok().filter(|days| (1..=i32::MAX as u32).contains(days)) {
         Some(days) => Ok(days),
         None => refused(S3Code::InvalidArgument, format!("'{name}' must be a positive integer")),
@@ -178,7 +181,7 @@ fn date(action: &Element<'_>) -> S3Result<Option<u64>> {
     match parse_iso_8601(text.trim()) {
         Some(ms) if ms.is_multiple_of(DAY_MS) => Ok(Some(ms)),
         Some(_) => refused(S3Code::InvalidArgument, "'Date' must be at midnight GMT"),
-        None => malformed("a Date has the form 2013-05-24T00:00:00Z"),
+        None => malformed("a Date must have the form 2013-05-24T00:00:00Z"),
     }
 }
 
@@ -232,7 +235,8 @@ fn write_filter(out: &mut Writer, rule: &Rule) {
     if conditions > 1 { out.element("And", all) } else { all(out) }
 }
 
-/// Says when a key expires, and by which rule, where one covers it: the first of those that end it.
+/// Sets the `x-amz-expiration` header if a lifecycle rule expires the key. If several rules match, reports the earliest
+/// expiration.
 pub(super) fn put_expiration(
     out: &mut HeaderMap,
     bucket: &Bucket,
@@ -252,7 +256,7 @@ pub(super) fn put_expiration(
     }
 }
 
-/// Says when an upload is given up, and by which rule, where one is about its key.
+/// Sets the `x-amz-abort-date` and `x-amz-abort-rule-id` headers if a lifecycle rule aborts uploads of the key.
 pub(super) fn put_abort_date(out: &mut HeaderMap, bucket: &Bucket, key: &[u8], initiated_ms: u64) {
     let Some(lifecycle) = &bucket.settings.lifecycle else { return };
     let ends = lifecycle.rules.iter().filter_map(|rule| Some((rule.abort_ms(key, initiated_ms)?, &rule.id)));
@@ -263,7 +267,7 @@ pub(super) fn put_abort_date(out: &mut HeaderMap, bucket: &Bucket, key: &[u8], i
     }
 }
 
-/// A rule's name as headers have it.
+/// Percent-encodes a rule ID for use in a header.
 fn encoded(id: &str) -> String {
     let mut text = Vec::new();
     percent_encode(id.as_bytes(), true, &mut text);
@@ -271,7 +275,7 @@ fn encoded(id: &str) -> String {
 }
 
 impl<B: Backend> Gateway<B> {
-    /// A bucket's rules.
+    /// Returns a bucket's lifecycle rules.
     pub(super) async fn get_bucket_lifecycle(&self, request: Request) -> S3Result<Response> {
         let lifecycle: Option<om::Lifecycle> = self.setting(&request, SettingKind::Lifecycle).await?;
         let lifecycle = lifecycle.ok_or(S3Code::NoSuchLifecycleConfiguration)?;
@@ -280,7 +284,7 @@ impl<B: Backend> Gateway<B> {
         })))
     }
 
-    /// Replaces them.
+    /// Replaces a bucket's lifecycle rules.
     pub(super) async fn put_bucket_lifecycle(&self, mut request: Request) -> S3Result<Response> {
         let (bytes, _reservation) = self.document(&mut request, CONFIGURATION_MAX).await?;
         let lifecycle = read(&bytes, &*self.env.rng)?;
@@ -328,7 +332,7 @@ mod tests {
         fixture.send(call("DELETE", "/bucket?lifecycle")).await.is(204, "");
         fixture.send(call("GET", "/bucket?lifecycle")).await.is(404, "NoSuchLifecycleConfiguration");
 
-        // Names are given to rules that have none.
+        // Rules without an ID get a generated one.
         let unnamed = "<Prefix/><Status>Enabled</Status><Expiration><Days>1</Days></Expiration>";
         fixture.send(call("PUT", "/bucket?lifecycle").body(configuration(&[unnamed; 2]))).await.ok();
         let names = fixture.send(call("GET", "/bucket?lifecycle")).await.ok().all(ROOT, "ID");
@@ -418,11 +422,11 @@ mod tests {
         assert_eq!(before.header("x-amz-expiration"), None);
         assert_eq!(fixture.twin.state.lock().calls.get("lookup_bucket"), Some(&1));
         fixture.get("a").await.ok();
-        assert_eq!(fixture.twin.state.lock().calls.get("lookup_bucket"), Some(&1), "there is nothing to be asked for");
+        assert_eq!(fixture.twin.state.lock().calls.get("lookup_bucket"), Some(&1), "GET needs no bucket lookup");
         let document = configuration(&rules.each_ref().map(String::as_str));
         fixture.send(call("PUT", "/bucket?lifecycle").body(document)).await.ok();
 
-        // It is Sunday, the sixth of November, in the morning.
+        // The fixture's clock is at the morning of Sunday, November 6, 1994.
         let (two, one) = (
             "expiry-date=\"Wed, 09 Nov 1994 00:00:00 GMT\", rule-id=\"a%20rule\"",
             "expiry-date=\"Tue, 08 Nov 1994 00:00:00 GMT\", rule-id=\"t\"",
@@ -439,7 +443,7 @@ mod tests {
             }
         }
         let old = fixture.send(call("GET", "/bucket/a?versionId=null")).await.ok();
-        assert_eq!(old.header("x-amz-expiration"), None, "of a version nothing is said");
+        assert_eq!(old.header("x-amz-expiration"), None, "a request for a version reports no expiration");
 
         let begun = fixture.send(call("POST", "/bucket/a?uploads")).await.ok();
         assert_eq!(begun.header("x-amz-abort-date"), None);

@@ -1,4 +1,5 @@
-//! ListObjects in both versions (S3 API, "ListObjects", "ListObjectsV2"): parameters to the OM's request, its page to a document.
+//! ListObjects and ListObjectsV2 (S3 API, "ListObjects", "ListObjectsV2"). Converts the query parameters to an OM
+//! request, and the OM's page of keys to an XML document.
 
 use std::borrow::Cow;
 
@@ -20,27 +21,29 @@ use crate::response::Response;
 use crate::route::Query;
 use crate::xml::{Writer, document};
 
-/// Keys of a page that is written where it is; larger ones take long enough to be written on a thread that may block.
+/// Maximum number of keys in a page that is serialized on the async runtime. Larger pages take long enough to be
+/// serialized on a blocking thread.
 const INLINE_MAX: usize = 200;
 
-/// Bytes of an object in a page, about.
+/// Approximate size in bytes of one object's entry in a listing.
 const ENTRY: usize = 384;
 
-/// Where a page begins, and how the answer echoes it.
+/// The start position of a page, in the form in which the response echoes it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Start {
-    /// Version 1: `marker`.
+    /// The `marker` parameter of ListObjects.
     Marker(String),
-    /// Version 2: `start-after`, which a token outweighs. Both are echoed as they came.
+    /// The parameters of ListObjectsV2. The token takes precedence over `start-after`. The response echoes both
+    /// unchanged.
     After {
-        /// `start-after`.
+        /// The `start-after` parameter.
         start_after: Option<String>,
-        /// `continuation-token` with what it says.
+        /// The `continuation-token` parameter, and the key that it encodes.
         token: Option<(String, Bytes)>,
     },
 }
 
-/// A request for a page.
+/// The parameters of a listing request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct ListParams {
     prefix: String,
@@ -52,19 +55,20 @@ pub(super) struct ListParams {
 }
 
 impl ListParams {
-    /// Reads the parameters of ListObjects.
+    /// Parses the parameters of ListObjects.
     ///
     /// # Errors
-    /// `InvalidArgument` that names the parameter.
+    /// `InvalidArgument`, with the name of the invalid parameter.
     pub fn v1(query: &Query) -> S3Result<Self> {
         let start = Start::Marker(query.text("marker")?.unwrap_or_default().to_owned());
         Self::common(query, start, true)
     }
 
-    /// Reads the parameters of ListObjectsV2.
+    /// Parses the parameters of ListObjectsV2.
     ///
     /// # Errors
-    /// `InvalidArgument` that names the parameter; also for a token that is none of ours.
+    /// `InvalidArgument`, with the name of the invalid parameter. This includes a token that this cluster did not
+    /// issue.
     pub fn v2(query: &Query, key: &hmac::Key) -> S3Result<Self> {
         let token = match query.text("continuation-token")? {
             None => None,
@@ -85,7 +89,7 @@ impl ListParams {
         })
     }
 
-    /// What to ask the OM for; `None` where the page is empty whatever the bucket holds.
+    /// Builds the OM request. Returns `None` if `max-keys` is 0, because the page is then always empty.
     pub fn request(&self, bucket: om::BucketAddress) -> Option<om::ListKeys> {
         let start_after = match &self.start {
             Start::Marker(marker) => Bytes::copy_from_slice(marker.as_bytes()),
@@ -104,14 +108,17 @@ impl ListParams {
         })
     }
 
-    /// The prefix that was asked for. botocore decodes it in version 2 only, others in both: in version 1 what both read alike is told as it came.
+    /// Returns the prefix to echo in the response.
+    ///
+    /// botocore URL-decodes the prefix only in ListObjectsV2, while other clients decode it in both versions. So
+    /// ListObjects returns the prefix unencoded if decoding would not change it, which works for both kinds of client.
     fn told_prefix(&self) -> Cow<'_, str> {
         let decodes_to_itself = |c: char| !matches!(c, '%' | '+') && (!c.is_control() || matches!(c, '\n' | '\t'));
         let as_it_came = matches!(self.start, Start::Marker(_)) && self.prefix.chars().all(decodes_to_itself);
         page::name(self.prefix.as_bytes(), self.url && !as_it_came)
     }
 
-    /// The answer's document.
+    /// Builds the response document.
     pub fn document(&self, bucket: &str, page: &om::KeyList, key: &hmac::Key) -> Bytes {
         document("ListBucketResult", |out| {
             out.text("Name", bucket);
@@ -162,7 +169,7 @@ impl ListParams {
     }
 }
 
-/// What listings tell of an object besides its name.
+/// Writes the elements of a listing entry other than its key: time, ETag, checksum, size, owner and storage class.
 pub(super) fn write_facts(out: &mut Writer, key: &om::KeyInfo, owner: bool) {
     out.value("LastModified", Utc::from_ms(key.modified_ms));
     out.value("ETag", format_args!("&quot;{}&quot;", ETag::of(key)));
@@ -178,7 +185,7 @@ pub(super) fn write_facts(out: &mut Writer, key: &om::KeyInfo, owner: bool) {
     out.text("StorageClass", class_of(key.meta.as_ref()));
 }
 
-/// A user as documents show one: its name is its id.
+/// Writes an element that identifies a user. The user name serves as both ID and display name.
 pub(crate) fn write_owner(out: &mut Writer, element: &'static str, user: &str) {
     out.element(element, |out| {
         out.text("ID", user);
@@ -187,13 +194,13 @@ pub(crate) fn write_owner(out: &mut Writer, element: &'static str, user: &str) {
 }
 
 impl<B: Backend> Gateway<B> {
-    /// A page of objects.
+    /// Lists a page of objects, using markers for pagination.
     pub(super) async fn list_objects(&self, request: Request) -> S3Result<Response> {
         let parameters = ListParams::v1(&request.query)?;
         self.list(&request, parameters).await
     }
 
-    /// A page of objects, by tokens.
+    /// Lists a page of objects, using continuation tokens for pagination.
     pub(super) async fn list_objects_v2(&self, request: Request) -> S3Result<Response> {
         let parameters = ListParams::v2(&request.query, &self.token_key)?;
         self.list(&request, parameters).await
@@ -214,6 +221,6 @@ impl<B: Backend> Gateway<B> {
         }
         let key = self.token_key.clone();
         let document = spawn_blocking(move || parameters.document(&bucket, &page, &key)).await;
-        Ok(Response::xml(document.map_err(|error| Error::internal(format!("writing a listing: {error}")))?))
+        Ok(Response::xml(document.map_err(|error| Error::internal(format!("failed to serialize a listing: {error}")))?))
     }
 }

@@ -1,4 +1,4 @@
-//! ListParts and ListMultipartUploads (S3 API pages of these names).
+//! ListParts and ListMultipartUploads (S3 API, "ListParts", "ListMultipartUploads").
 
 use ozone_client::proto::om::v1 as om;
 use ozone_common::limits::PART_NUMBER_MAX;
@@ -24,7 +24,7 @@ fn write_kind(out: &mut Writer, sum: Option<&om::Checksum>) {
 }
 
 impl<B: Backend> Gateway<B> {
-    /// A page of an upload's parts.
+    /// Lists a page of a multipart upload's parts.
     pub(super) async fn list_parts(&self, request: Request) -> S3Result<Response> {
         let place = self.place(&request)?;
         let upload = request.upload()?;
@@ -35,7 +35,7 @@ impl<B: Backend> Gateway<B> {
             bucket: Some(place.address()),
             key: place.key.clone(),
             upload: upload.clone(),
-            // A page of none still says whether the upload is there.
+            // Query the OM even for an empty page, to check that the upload exists.
             after_part: if limit == 0 { PART_NUMBER_MAX } else { marker.min(PART_NUMBER_MAX) },
             limit: limit.max(1),
         };
@@ -73,14 +73,14 @@ impl<B: Backend> Gateway<B> {
         Ok(response)
     }
 
-    /// A page of a bucket's uploads under way.
+    /// Lists a page of a bucket's incomplete multipart uploads.
     pub(super) async fn list_multipart_uploads(&self, request: Request) -> S3Result<Response> {
         let query = &request.query;
         let get = |name: &str| query.text(name).map(Option::unwrap_or_default);
         let limit = page::limit(query, "max-uploads")?;
         let url = page::url_encoded(query)?;
         let (prefix, delimiter, key_marker) = (get("prefix")?, get("delimiter")?, get("key-marker")?);
-        // S3 looks at it together with a key marker only.
+        // S3 ignores `upload-id-marker` unless `key-marker` is also set.
         let upload_marker = if key_marker.is_empty() { "" } else { get("upload-id-marker")? };
         let (ctx, address) = (self.ctx(&request), request.bucket_address()?);
         let page = if limit == 0 {
@@ -137,7 +137,7 @@ impl<B: Backend> Gateway<B> {
     }
 }
 
-/// The page's last entry: an upload, or a common prefix, which has no upload's id.
+/// Returns the key and upload ID of the page's last entry. The upload ID is empty if that entry is a common prefix.
 fn next_markers(page: &om::UploadList) -> (&[u8], &str) {
     let upload = page.uploads.last().map(|upload| (upload.key.as_ref(), upload.upload.as_str()));
     let common = page.common_prefixes.last().map(|common| (common.as_ref(), ""));

@@ -1,4 +1,4 @@
-//! Listings: single answers, and whole walks over pages against a plain model.
+//! Listing tests: individual responses, and complete paginated listings compared with a simple model.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ fn keys(answer: &Answer, root: &str) -> Vec<String> {
     answer.all(root, "Key")
 }
 
-/// Common prefixes: `Prefix` stands once at the top, too.
+/// Returns the common prefixes. Skips the first `Prefix` element, which echoes the request.
 fn common(answer: &Answer, root: &str) -> Vec<String> {
     answer.all(root, "Prefix").split_off(1)
 }
@@ -94,7 +94,7 @@ async fn bad_parameters() {
     }
     let answer = fixture.send(call("GET", "/bucket?list-type=2&max-keys=1")).await.ok();
     let token = answer.one(LIST, "NextContinuationToken");
-    // The token outweighs start-after.
+    // The token takes precedence over `start-after`.
     let next = call("GET", format!("/bucket?list-type=2&start-after=z&continuation-token={token}"));
     let next = fixture.send(next).await.ok();
     assert_eq!((keys(&next, LIST), next.one(LIST, "ContinuationToken")), (vec!["b".to_owned()], token));
@@ -108,7 +108,7 @@ async fn bad_parameters() {
         .unwrap();
 }
 
-/// What a listing must show behind `after`: keys, and common prefixes with a mark.
+/// Returns the expected listing after `after`. The flag of each entry is true for a common prefix and false for a key.
 fn model(keys: &BTreeSet<String>, prefix: &str, delimiter: &str, after: &str) -> Vec<(String, bool)> {
     let entry = |key: &str| match key[prefix.len()..].find(delimiter) {
         Some(at) if !delimiter.is_empty() => (key[..prefix.len() + at + delimiter.len()].to_owned(), true),
@@ -132,7 +132,7 @@ enum Way {
     Versions,
 }
 
-/// All entries of a listing, page by page.
+/// Collects all entries of a listing, page by page.
 async fn walk(fixture: &Fixture, way: Way, parameters: &str, after: &str, limit: usize) -> Vec<(String, bool)> {
     let mut all = Vec::new();
     let (root, start) = match way {
@@ -170,7 +170,7 @@ async fn walk(fixture: &Fixture, way: Way, parameters: &str, after: &str, limit:
             Way::Versions => format!("key-marker={}", url(&page.one(root, "NextKeyMarker"))),
         };
     }
-    panic!("the listing does not end");
+    panic!("the listing did not end after 200 pages");
 }
 
 proptest! {

@@ -1,5 +1,7 @@
-//! Object lock (S3 API, "PutObjectLockConfiguration", "PutObjectRetention", "PutObjectLegalHold" and their GETs; S3 User Guide, "Locking objects with
-//! Object Lock"). The OM judges every delete by it.
+//! Object lock: bucket configuration, retention and legal holds. The OM enforces the locks on every delete.
+//!
+//! See S3 API, "PutObjectLockConfiguration", "PutObjectRetention", "PutObjectLegalHold" and the corresponding GET
+//! operations, and S3 User Guide, "Locking objects with Object Lock".
 
 use ozone_client::proto::om::v1 as om;
 use ozone_common::limits::{RETENTION_DAYS_MAX, RETENTION_YEARS_MAX};
@@ -15,14 +17,14 @@ use crate::response::Response;
 use crate::time::{iso_8601, parse_iso_8601};
 use crate::xml::{document, parse};
 
-/// LIMIT: bytes of a document that says until when something is locked.
+/// LIMIT: maximum size in bytes of an object lock, retention or legal hold document.
 const LOCK_MAX: usize = 4 << 10;
 
 fn malformed(message: &'static str) -> S3Error {
     S3Error::new(S3Code::MalformedXML, message)
 }
 
-/// Whether the request is to pass by retentions of mode GOVERNANCE.
+/// Returns true if the request asks to bypass retention in GOVERNANCE mode.
 pub(super) fn bypasses(request: &Request) -> bool {
     request.headers.get(&GOVERNANCE_BYPASS).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"))
 }
@@ -31,13 +33,15 @@ fn read_configuration(bytes: &[u8]) -> S3Result<om::BucketLock> {
     let root = parse(bytes, "ObjectLockConfiguration")?;
     root.only(&["ObjectLockEnabled", "Rule"])?;
     if root.get("ObjectLockEnabled")? != Some("Enabled") {
-        return Err(malformed("ObjectLockEnabled must be Enabled: object lock ends with its bucket only"));
+        return Err(malformed("ObjectLockEnabled must be Enabled: object lock cannot be disabled"));
     }
     let Some(rule) = root.child("Rule")? else { return Ok(om::BucketLock::default()) };
     rule.only(&["DefaultRetention"])?;
-    let retention = rule.child("DefaultRetention")?.ok_or_else(|| malformed("a Rule has a DefaultRetention"))?;
+    let retention =
+        rule.child("DefaultRetention")?.ok_or_else(|| malformed("a Rule must contain a DefaultRetention"))?;
     retention.only(&["Mode", "Days", "Years"])?;
-    let mode = lock_mode(retention.require("Mode")?).ok_or_else(|| malformed("a Mode is GOVERNANCE or COMPLIANCE"))?;
+    let mode =
+        lock_mode(retention.require("Mode")?).ok_or_else(|| malformed("Mode must be GOVERNANCE or COMPLIANCE"))?;
     let period = |given: i64, most: u32| match u32::try_from(given).ok().filter(|given| (1..=most).contains(given)) {
         Some(given) => Ok(given),
         None => Err(S3Error::new(
@@ -48,12 +52,12 @@ fn read_configuration(bytes: &[u8]) -> S3Result<om::BucketLock> {
     match (retention.number("Days")?, retention.number("Years")?) {
         (Some(days), None) => Ok(om::BucketLock { mode, days: period(days, RETENTION_DAYS_MAX)?, years: 0 }),
         (None, Some(years)) => Ok(om::BucketLock { mode, days: 0, years: period(years, RETENTION_YEARS_MAX)? }),
-        _ => Err(malformed("a DefaultRetention has either Days or Years")),
+        _ => Err(malformed("a DefaultRetention must contain either Days or Years")),
     }
 }
 
 impl<B: Backend> Gateway<B> {
-    /// How long new objects of a bucket are retained.
+    /// Returns a bucket's object lock configuration, including the default retention of new objects.
     pub(super) async fn get_object_lock_configuration(&self, request: Request) -> S3Result<Response> {
         let info = om::InfoBucket { address: Some(request.bucket_address()?) };
         let bucket = self.client.info_bucket(&self.ctx(&request), info).await?;
@@ -75,7 +79,7 @@ impl<B: Backend> Gateway<B> {
         })))
     }
 
-    /// Changes that; a bucket that keeps versions gets object lock by it.
+    /// Sets a bucket's object lock configuration. This also enables object lock on a versioned bucket.
     pub(super) async fn put_object_lock_configuration(&self, mut request: Request) -> S3Result<Response> {
         let (bytes, _reservation) = self.document(&mut request, LOCK_MAX).await?;
         let lock = Some(read_configuration(&bytes)?);
@@ -84,12 +88,13 @@ impl<B: Backend> Gateway<B> {
         Ok(Response::ok())
     }
 
-    /// The lock of an object in a bucket that has such.
+    /// Returns an object's lock, if it has one. Fails with `InvalidRequest` if the bucket does not have object lock
+    /// enabled.
     async fn lock_of(&self, request: &Request) -> S3Result<Option<om::Lock>> {
         let info = self.stat(request).await?;
         let lock = info.meta.and_then(|meta| meta.lock);
         if lock.is_none() {
-            // The object was judged; that its bucket has locks is no secret of it.
+            // The user is authorized for the object, so it may also learn whether the bucket has object lock.
             let ctx = request.context_by(Admission::ByRules, self.timeout());
             let bucket = om::InfoBucket { address: Some(request.bucket_address()?) };
             if self.client.info_bucket(&ctx, bucket).await?.lock.is_none() {
@@ -115,7 +120,7 @@ impl<B: Backend> Gateway<B> {
         Ok(Response::ok())
     }
 
-    /// Until when an object is retained.
+    /// Returns an object's retention mode and date.
     pub(super) async fn get_object_retention(&self, request: Request) -> S3Result<Response> {
         let lock = self.lock_of(&request).await?.filter(|lock| lock.mode != 0);
         let lock = lock.ok_or(S3Code::NoSuchObjectLockConfiguration)?;
@@ -125,33 +130,33 @@ impl<B: Backend> Gateway<B> {
         })))
     }
 
-    /// Retains an object. An empty document ends that.
+    /// Sets an object's retention. An empty document removes the retention.
     pub(super) async fn put_object_retention(&self, mut request: Request) -> S3Result<Response> {
         let (bytes, _reservation) = self.document(&mut request, LOCK_MAX).await?;
         let root = parse(&bytes, "Retention")?;
         root.only(&["Mode", "RetainUntilDate"])?;
         let mode = root
             .get("Mode")?
-            .map(|name| lock_mode(name).ok_or_else(|| malformed("a Mode is GOVERNANCE or COMPLIANCE")));
+            .map(|name| lock_mode(name).ok_or_else(|| malformed("Mode must be GOVERNANCE or COMPLIANCE")));
         let until = root
             .get("RetainUntilDate")?
-            .map(|text| parse_iso_8601(text.trim()).ok_or_else(|| malformed("RetainUntilDate is no date")));
+            .map(|text| parse_iso_8601(text.trim()).ok_or_else(|| malformed("RetainUntilDate is not a valid date")));
         let lock = match (mode.transpose()?, until.transpose()?) {
             (Some(mode), Some(until_ms)) => om::Lock { mode, until_ms, held: None },
             (None, None) => om::Lock::default(),
-            _ => return Err(malformed("a Retention has a Mode and a RetainUntilDate")),
+            _ => return Err(malformed("a Retention must contain both Mode and RetainUntilDate, or neither")),
         };
         self.set_lock(request, true, lock).await
     }
 
-    /// Whether an object is under legal hold.
+    /// Returns an object's legal hold status.
     pub(super) async fn get_object_legal_hold(&self, request: Request) -> S3Result<Response> {
         let held = self.lock_of(&request).await?.and_then(|lock| lock.held);
         let held = held.ok_or(S3Code::NoSuchObjectLockConfiguration)?;
         Ok(Response::xml(document("LegalHold", |out| out.value("Status", if held { "ON" } else { "OFF" }))))
     }
 
-    /// Puts an object under legal hold, or ends that.
+    /// Sets or clears an object's legal hold.
     pub(super) async fn put_object_legal_hold(&self, mut request: Request) -> S3Result<Response> {
         let (bytes, _reservation) = self.document(&mut request, LOCK_MAX).await?;
         let root = parse(&bytes, "LegalHold")?;
@@ -159,7 +164,7 @@ impl<B: Backend> Gateway<B> {
         let held = match root.require("Status")? {
             "ON" => true,
             "OFF" => false,
-            _ => return Err(malformed("the Status of a LegalHold is ON or OFF")),
+            _ => return Err(malformed("the Status of a LegalHold must be ON or OFF")),
         };
         self.set_lock(request, false, om::Lock { held: Some(held), ..Default::default() }).await
     }
@@ -243,7 +248,7 @@ mod tests {
         ] {
             fixture.send(ask("PUT", "retention", document)).await.is(400, "MalformedXML");
         }
-        // The bucket of the fixture has no object lock.
+        // The fixture's default bucket does not have object lock enabled.
         fixture.put("k", "x").await;
         for what in ["retention", "legal-hold"] {
             fixture.send(call("GET", format!("/bucket/k?{what}"))).await.is(400, "InvalidRequest");
@@ -262,7 +267,7 @@ mod tests {
         fixture.send(good).await.ok();
         let got = fixture.send(call("GET", "/locked/new")).await.ok();
         assert_eq!((got.header(mode), got.header(hold)), (Some("COMPLIANCE"), Some("OFF")));
-        // A copy has the lock that it is given, and not that of its source.
+        // A copy gets the lock from its own request, not from its source.
         let copy = || call("PUT", "/locked/copy").header("x-amz-copy-source", "locked/new");
         for (copy, held) in [(copy().header(hold, "ON"), Some("ON")), (copy(), None)] {
             fixture.send(copy).await.ok();

@@ -1,4 +1,5 @@
-//! Where the log of a bucket's requests goes (S3 API, "PutBucketLogging", "GetBucketLogging"), and its delivery there.
+//! Server access logging: a bucket's logging configuration (S3 API, "PutBucketLogging", "GetBucketLogging"), and the
+//! delivery of log lines to the target bucket.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,25 +20,23 @@ use crate::gateway::Gateway;
 use crate::response::Response;
 use crate::xml::{document, parse};
 
-/// LIMIT: bytes of a configuration.
+/// LIMIT: maximum size of a logging configuration in bytes.
 const CONFIGURATION_MAX: usize = 16 << 10;
 const ROOT: &str = "BucketLoggingStatus";
-/// How long lines wait at most before they are written.
+/// Maximum time between deliveries of buffered log lines.
 const DELIVERY: Duration = Duration::from_secs(5 * 60);
-/// LIMIT: how long they are kept where they cannot be written: others need the place.
+/// LIMIT: how long undeliverable log lines are retried. After that they are dropped to free the buffer for other lines.
 const LIFE: Duration = Duration::from_secs(60 * 60);
 const DATE_SOURCES: [&str; 2] = ["EventTime", "DeliveryTime"];
 
-/// `None`: no log is kept.
+/// Parses a logging configuration. Returns `None` if it disables logging.
 fn read(bytes: &[u8]) -> S3Result<Option<om::Logging>> {
     let root = parse(bytes, ROOT)?;
     root.only(&["LoggingEnabled"])?;
     let Some(enabled) = root.child("LoggingEnabled")? else { return Ok(None) };
     enabled.only(&["TargetBucket", "TargetPrefix", "TargetGrants", "TargetObjectKeyFormat"])?;
     if enabled.child("TargetGrants")?.is_some_and(|grants| grants.count() != 0) {
-        return Err(S3Error::not_implemented(
-            "a log with grants of its own: the policy of its bucket says who may read it",
-        ));
+        return Err(S3Error::not_implemented("TargetGrants (use a policy on the target bucket instead)"));
     }
     let (bucket, prefix) = (enabled.require("TargetBucket")?.to_owned(), enabled.require("TargetPrefix")?.to_owned());
     let partition = match enabled.child("TargetObjectKeyFormat")? {
@@ -50,7 +49,7 @@ fn read(bytes: &[u8]) -> S3Result<Option<om::Logging>> {
                     let source = partitioned.get("PartitionDateSource")?.unwrap_or(DATE_SOURCES[1]);
                     let at = DATE_SOURCES.iter().position(|known| *known == source);
                     let unknown =
-                        || S3Error::new(S3Code::MalformedXML, "a PartitionDateSource is EventTime or DeliveryTime");
+                        || S3Error::new(S3Code::MalformedXML, "PartitionDateSource must be EventTime or DeliveryTime");
                     at.ok_or_else(unknown)? as u32 + 1
                 }
             }
@@ -60,7 +59,7 @@ fn read(bytes: &[u8]) -> S3Result<Option<om::Logging>> {
 }
 
 impl<B: Backend> Gateway<B> {
-    /// Where the log goes.
+    /// Returns a bucket's logging configuration.
     pub(super) async fn get_bucket_logging(&self, request: Request) -> S3Result<Response> {
         let logging: Option<om::Logging> = self.setting(&request, SettingKind::Logging).await?;
         Ok(Response::xml(document(ROOT, |out| {
@@ -77,7 +76,8 @@ impl<B: Backend> Gateway<B> {
         })))
     }
 
-    /// Changes that. The log is written as the bucket's owner, so its bucket must be theirs as well.
+    /// Sets a bucket's logging configuration. The target bucket must have the same owner, because logs are written as
+    /// that user.
     pub(super) async fn put_bucket_logging(&self, mut request: Request) -> S3Result<Response> {
         let (bytes, _reservation) = self.document(&mut request, CONFIGURATION_MAX).await?;
         let Some(logging) = read(&bytes)? else {
@@ -98,7 +98,7 @@ impl<B: Backend> Gateway<B> {
         Err(S3Error::new(S3Code::InvalidTargetBucketForLogging, message))
     }
 
-    /// Writes lines that wait, now and then, and those that are left at the end.
+    /// Delivers buffered log lines periodically, when the buffer is full, and once more at shutdown.
     pub(crate) async fn deliver_logs(self: Arc<Self>, shutdown: CancellationToken) {
         loop {
             let ended = tokio::select! {
@@ -109,7 +109,7 @@ impl<B: Backend> Gateway<B> {
             for batch in self.access_log.take() {
                 if let Err(error) = self.deliver(&batch).await {
                     let waits = self.env.clock.now_ms().saturating_sub(batch.begun_ms) < LIFE.as_millis() as u64;
-                    tracing::warn!(%error, bucket = batch.bucket, to = batch.to.bucket, waits, "a log of requests cannot be written");
+                    tracing::warn!(%error, bucket = batch.bucket, to = batch.to.bucket, waits, "failed to deliver an access log");
                     if waits {
                         self.access_log.put_back(batch);
                     }
@@ -129,7 +129,7 @@ impl<B: Backend> Gateway<B> {
         let ask = |known| self.ask_for_bucket(&place.ctx, &place.volume, &place.bucket, known);
         let bucket = self.buckets.get(&place.volume, &place.bucket, ask).await?;
         if bucket.owner != batch.owner {
-            // Another's by now: the log was to go to one of the same owner.
+            // The target bucket now has a different owner than the logged bucket.
             return Err(S3Code::AccessDenied.into());
         }
         let text = bytes::Bytes::copy_from_slice(batch.text.as_bytes());
