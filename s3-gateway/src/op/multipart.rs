@@ -1,5 +1,5 @@
-//! Multipart uploads from Create to Complete or Abort (S3 API, "CreateMultipartUpload", "UploadPart", "UploadPartCopy",
-//! "CompleteMultipartUpload", "AbortMultipartUpload").
+//! Multipart uploads (S3 API, "CreateMultipartUpload", "UploadPart", "UploadPartCopy", "CompleteMultipartUpload",
+//! "AbortMultipartUpload").
 
 use std::sync::Arc;
 
@@ -32,30 +32,32 @@ use crate::route::percent_encode;
 use crate::time::iso_8601;
 use crate::xml::{Element, document, parse};
 
-/// LIMIT: bytes of the list of parts: 10,000 with an entity tag and a SHA-256 each have some 2.5 MiB.
+/// LIMIT: maximum size of a CompleteMultipartUpload body in bytes. 10,000 parts with an ETag and a SHA-256 each take
+/// about 2.5 MiB.
 const COMPLETE_MAX: usize = 8 << 20;
 
-/// How an object made of parts will be checked.
+/// The checksum algorithm and type (composite or full-object) of a multipart object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Kind {
     algorithm: Algorithm,
     composite: bool,
 }
 
-/// What S3 keeps where the client asks for nothing.
+/// The checksum that S3 stores if the client requests none.
 const DEFAULT_KIND: Kind = Kind { algorithm: Algorithm::Crc64Nvme, composite: false };
 
 impl Kind {
-    /// What CreateMultipartUpload asks for.
+    /// Parses the checksum headers of CreateMultipartUpload.
     ///
     /// # Errors
-    /// `InvalidRequest` for combinations that S3 does not have: hashes of the whole, composite CRC64NVME, a type without an algorithm.
+    /// `InvalidRequest` for combinations that S3 does not support: a full-object SHA hash, a composite CRC64NVME, or a
+    /// type without an algorithm.
     fn read(headers: &HeaderMap) -> S3Result<Option<Self>> {
         let invalid = |message: String| Err(S3Error::new(S3Code::InvalidRequest, message));
         let composite = composite_asked(headers)?;
         let Some(algorithm) = asked_algorithm(headers)? else {
             return match composite {
-                Some(_) => invalid("x-amz-checksum-type needs x-amz-checksum-algorithm".to_owned()),
+                Some(_) => invalid("x-amz-checksum-type requires x-amz-checksum-algorithm".to_owned()),
                 None => Ok(None),
             };
         };
@@ -63,7 +65,7 @@ impl Kind {
         let possible = if composite { algorithm != Algorithm::Crc64Nvme } else { algorithm.is_crc() };
         if !possible {
             return invalid(format!(
-                "the checksum type {} is not possible with {}",
+                "the checksum type {} cannot be used with {}",
                 checksum_type(composite),
                 algorithm.name()
             ));
@@ -77,7 +79,7 @@ impl Kind {
     }
 }
 
-/// `x-amz-checksum-type`: whether it says `COMPOSITE`.
+/// Returns whether `x-amz-checksum-type` is `COMPOSITE`, or `None` if the header is absent.
 fn composite_asked(headers: &HeaderMap) -> S3Result<Option<bool>> {
     match headers.get(&CHECKSUM_TYPE).map(HeaderValue::as_bytes) {
         None => Ok(None),
@@ -87,21 +89,21 @@ fn composite_asked(headers: &HeaderMap) -> S3Result<Option<bool>> {
     }
 }
 
-/// What is true of an upload as a whole.
+/// The settings that apply to all parts of an upload.
 struct Begun {
     kind: Kind,
     encryption: Option<om::Encryption>,
-    /// How its parts are kept; empty: as the bucket says.
+    /// The replication of the parts, or empty to use the bucket's.
     replication: String,
 }
 
-/// Upload and part number of a request about a part.
+/// Returns the upload ID and part number of a request.
 fn part_of(request: &Request) -> S3Result<(String, u32)> {
     let part = object::part_number(request.query.bytes("partNumber").unwrap_or_default())?;
     Ok((request.upload()?, part))
 }
 
-/// The list of parts that CompleteMultipartUpload names.
+/// Parses the part list of a CompleteMultipartUpload request.
 fn read_parts(bytes: &[u8]) -> S3Result<Vec<om::CompletedPart>> {
     let malformed = |message: String| S3Error::new(S3Code::MalformedXML, message);
     let root = parse(bytes, "CompleteMultipartUpload")?;
@@ -111,22 +113,23 @@ fn read_parts(bytes: &[u8]) -> S3Result<Vec<om::CompletedPart>> {
         let part = match number.parse::<u32>() {
             Ok(part) if (1..=PART_NUMBER_MAX).contains(&part) => part,
             Ok(_) => {
-                let message = format!("part numbers are from 1 to {PART_NUMBER_MAX}");
+                let message = format!("PartNumber must be from 1 to {PART_NUMBER_MAX}");
                 return Err(S3Error::invalid_argument("PartNumber", number.as_bytes(), message));
             }
-            Err(_) => return Err(malformed("a part number is no number".to_owned())),
+            Err(_) => return Err(malformed("PartNumber is not a number".to_owned())),
         };
-        // What is no MD5 is no part's: the OM says so, once it knows that there is such an upload.
+        // An ETag that is not an MD5 matches no part. Let the OM report that, because it first checks that the upload
+        // exists.
         let md5 = match ETag::parse(element.require("ETag")?) {
             Some(ETag::Md5 { md5, parts: 0 }) => Bytes::copy_from_slice(&md5),
             _ => Bytes::new(),
         };
-        // A part that is named twice running is one: as it was sent last.
+        // If a part is listed twice in a row, the last entry wins.
         parts.pop_if(|before: &mut om::CompletedPart| before.part == part);
         parts.push(om::CompletedPart { part, md5, checksum: part_checksum(element)? });
     }
     if parts.is_empty() || parts.len() > PART_NUMBER_MAX as usize {
-        return Err(malformed(format!("{} parts; 1 to {PART_NUMBER_MAX} are possible", parts.len())));
+        return Err(malformed(format!("expected 1 to {PART_NUMBER_MAX} parts, found {}", parts.len())));
     }
     Ok(parts)
 }
@@ -146,12 +149,13 @@ fn part_checksum(element: &Element<'_>) -> S3Result<Option<om::Checksum>> {
     Ok(found)
 }
 
-/// The checksum of the whole object that CompleteMultipartUpload expects: with "-N" behind it where it is one of checksums.
+/// Parses the whole-object checksum in the headers of CompleteMultipartUpload. A composite checksum ends in `-N`, where
+/// N is the number of parts.
 fn expected_checksum(headers: &HeaderMap, parts: usize) -> S3Result<Option<om::Checksum>> {
     let mut found = None;
     for algorithm in Algorithm::ALL {
         for value in headers.get_all(algorithm.header()) {
-            // What is no text is no base64 either.
+            // A non-ASCII value becomes empty, and is rejected below as an invalid checksum.
             let text = value.to_str().unwrap_or_default();
             let (value, count) = match text.split_once('-') {
                 Some((value, count)) => (value, Some(count)),
@@ -162,10 +166,10 @@ fn expected_checksum(headers: &HeaderMap, parts: usize) -> S3Result<Option<om::C
                 return Err(S3Error::new(S3Code::InvalidRequest, message));
             };
             if count.is_some_and(|count| count.parse() != Ok(parts)) {
-                return Err(S3Error::new(S3Code::BadDigest, "the checksum is of another number of parts"));
+                return Err(S3Error::new(S3Code::BadDigest, "the checksum's part count does not match the part list"));
             }
             if found.replace(sum.to_om()).is_some() {
-                let message = "one x-amz-checksum- header is expected, several came";
+                let message = "expected a single x-amz-checksum-* header, found several";
                 return Err(S3Error::new(S3Code::InvalidRequest, message));
             }
         }
@@ -179,12 +183,12 @@ fn object_size(headers: &HeaderMap) -> S3Result<Option<u64>> {
         None => Ok(None),
         Some(text) => match text.parse() {
             Ok(size) => Ok(Some(size)),
-            Err(_) => Err(S3Error::invalid_argument(NAME, text.as_bytes(), "the object's size is no number")),
+            Err(_) => Err(S3Error::invalid_argument(NAME, text.as_bytes(), "the object size is not a number")),
         },
     }
 }
 
-/// Where the object can be had, in path style.
+/// Returns the object's path-style URL.
 fn location(request: &Request, place: &Place) -> String {
     let mut path = Vec::with_capacity(place.key.len());
     percent_encode(&place.key, true, &mut path);
@@ -192,14 +196,14 @@ fn location(request: &Request, place: &Place) -> String {
     format!("{}://{host}/{}/{}", request.peer.scheme(), place.bucket, String::from_utf8_lossy(&path))
 }
 
-/// MD5 of the parts' MD5s.
+/// Returns the ETag of a multipart object: the MD5 of the parts' MD5s.
 fn joined_etag(parts: &[om::CompletedPart]) -> ETag {
     let joined: Vec<u8> = parts.iter().flat_map(|part| part.md5.iter().copied()).collect();
     ETag::Md5 { md5: md5(&joined), parts: parts.len() as u32 }
 }
 
 impl<B: Backend> Gateway<B> {
-    /// Begins an upload.
+    /// Starts a multipart upload.
     pub(super) async fn create_multipart_upload(&self, request: Request) -> S3Result<Response> {
         let place = self.place(&request)?;
         let asked = Kind::read(&request.headers)?;
@@ -228,7 +232,8 @@ impl<B: Backend> Gateway<B> {
         Ok(response)
     }
 
-    /// How an upload will be checked and is encrypted; that it is there is known before a byte of a part is read.
+    /// Fetches an upload's checksum, encryption and replication settings. This also verifies that the upload exists
+    /// before any data of a part is read.
     async fn begun(&self, place: &Place, upload: &str) -> Result<Begun, Error> {
         let request = om::ListParts {
             bucket: Some(place.address()),
@@ -267,16 +272,18 @@ impl<B: Backend> Gateway<B> {
         Ok(self.client.commit_part(&place.ctx.renewed(self.timeout()), commit).await?)
     }
 
-    /// The bucket as writers of parts see it. It is asked for anew, after the upload was seen: an upload lives no longer than its bucket,
-    /// so that its parts are as durable as the bucket says that the upload is in, or as its `replication` does. And a part's bytes are never inline: its row has no
-    /// place for them.
+    /// Returns the bucket info to write a part with.
+    ///
+    /// Bypasses the cache, and is called after the upload has been found. An upload cannot outlive its bucket, so the
+    /// part gets the durability of the bucket that really contains the upload, and the upload's own `replication` if it
+    /// has one. Inline storage is disabled because a part's row cannot hold data.
     async fn bucket_of_parts(&self, place: &Place, replication: String) -> S3Result<om::BucketInfo> {
         let info = self.client.info_bucket(&place.ctx, om::InfoBucket { address: Some(place.address()) }).await?;
         let replication = if replication.is_empty() { info.replication } else { replication };
         Ok(om::BucketInfo { inline_max: 0, replication, ..info })
     }
 
-    /// Makes a part of a body.
+    /// Stores the request body as a part.
     pub(super) async fn upload_part(&self, mut request: Request) -> S3Result<Response> {
         let place = self.place(&request)?;
         let (upload, part) = part_of(&request)?;
@@ -289,7 +296,7 @@ impl<B: Backend> Gateway<B> {
             && kind != DEFAULT_KIND
         {
             let message = format!(
-                "the part comes with a checksum of type {}; the upload began with {}",
+                "the part has a {} checksum, but the upload was created with {}",
                 announced.name(),
                 kind.algorithm.name()
             );
@@ -308,7 +315,7 @@ impl<B: Backend> Gateway<B> {
         Ok(response)
     }
 
-    /// Makes a part of an object's bytes, or of a range of them.
+    /// Copies an object, or a range of it, into a part.
     pub(super) async fn upload_part_copy(self: Arc<Self>, request: Request) -> S3Result<Response> {
         let place = self.place(&request)?;
         let (upload, part) = part_of(&request)?;
@@ -326,7 +333,7 @@ impl<B: Backend> Gateway<B> {
         let length = found.info.length;
         let range = match range {
             Some(range) if range.end > length => {
-                let message = format!("the range is not within the source, which has {length} bytes");
+                let message = format!("the range exceeds the source object's size of {length} bytes");
                 return Err(S3Error::new(S3Code::InvalidRange, message).detail("ActualObjectSize", length.to_string()));
             }
             Some(range) => range,
@@ -352,27 +359,29 @@ impl<B: Backend> Gateway<B> {
         Response::eventually(request.id, work.boxed()).await
     }
 
-    /// Joins parts to an object.
+    /// Assembles the uploaded parts into an object.
     pub(super) async fn complete_multipart_upload(self: Arc<Self>, mut request: Request) -> S3Result<Response> {
         let upload = request.upload()?;
         let conditions = object::put_conditions(&request.headers)?;
         let (list, _reservation) = self.document(&mut request, COMPLETE_MAX).await?;
         let place = self.place(&request)?;
-        // A list of 10,000 parts takes milliseconds to read.
+        // Parsing 10,000 parts takes milliseconds, which is too long for a runtime thread.
         let read = spawn_blocking(move || read_parts(&list)).await;
-        let mut parts = read.map_err(|error| Error::internal(format!("reading a list of parts: {error}")))??;
+        let mut parts = read.map_err(|error| Error::internal(format!("failed to parse a part list: {error}")))??;
         let checksum = expected_checksum(&request.headers, parts.len())?;
         let size = object_size(&request.headers)?;
         let asked_composite = composite_asked(&request.headers)?;
-        // An upload that is gone may have been completed by this very request, sent before: the OM knows.
+        // If the upload is missing, an earlier attempt of this request may have completed it. The OM detects that case.
         match self.begun(&place, &upload).await {
             Ok(Begun { kind, .. }) => {
                 if asked_composite.is_some_and(|composite| composite != kind.composite) {
-                    let message = format!("the upload began with the checksum type {}", checksum_type(kind.composite));
+                    let message =
+                        format!("the upload was created with the checksum type {}", checksum_type(kind.composite));
                     return Err(S3Error::new(S3Code::InvalidRequest, message));
                 }
                 if kind == DEFAULT_KIND {
-                    // Parts came with whatever checksum their sender liked; those were verified then, and none is kept but CRC64NVME.
+                    // The parts could use any checksum algorithm. Those checksums were verified on upload, but only
+                    // CRC64NVME was stored.
                     for part in &mut parts {
                         part.checksum.take_if(|sum| sum.algorithm != kind.algorithm as u32);
                     }
@@ -413,7 +422,8 @@ impl<B: Backend> Gateway<B> {
         Response::eventually(request.id, work.boxed()).await
     }
 
-    /// The row of a generation of an object; `None` where it has been replaced already.
+    /// Looks up one generation of an object. Returns `None` if the lookup fails, for example because the object was
+    /// already overwritten.
     async fn made(&self, place: &Place, generation: u64) -> Option<om::KeyInfo> {
         let request = om::LookupKey {
             bucket: Some(place.address()),
@@ -424,14 +434,14 @@ impl<B: Backend> Gateway<B> {
         match self.client.lookup_key(&place.ctx.renewed(self.timeout()), request).await {
             Ok(found) => found.info,
             Err(error) => {
-                // The object is made; that its checksum is not told with it is no failure.
-                tracing::debug!(%error, request_id = &*place.ctx.request_id, "a completed object is gone already");
+                // The upload is complete, so omitting the checksum from the response is not a failure.
+                tracing::debug!(%error, request_id = &*place.ctx.request_id, "failed to look up a completed object");
                 None
             }
         }
     }
 
-    /// Gives an upload up.
+    /// Aborts a multipart upload.
     pub(super) async fn abort_multipart_upload(&self, request: Request) -> S3Result<Response> {
         let place = self.place(&request)?;
         let abort =

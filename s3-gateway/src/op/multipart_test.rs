@@ -1,4 +1,4 @@
-//! Multipart uploads.
+//! Tests of multipart uploads.
 
 use bytes::Bytes;
 use ozone_common::limits::PART_LENGTH_MIN;
@@ -78,11 +78,11 @@ async fn from_create_to_the_parts_of_the_object() {
     assert_eq!((got.body.as_ref(), got.etag()), (whole.as_slice(), tag));
     assert_eq!((got.header("x-amz-meta-a"), got.header("content-type")), (Some("1"), Some("text/x")));
 
-    // Sent again, it is done.
+    // Completing the upload again succeeds.
     complete(&fixture, "k", &upload, &document, &[]).await.ok();
     complete(&fixture, "k", "0123456789abcdef0123456789abcdef", &document, &[]).await.is(404, "NoSuchUpload");
 
-    // The parts are still there to be read.
+    // The parts can still be read individually.
     let of_part =
         |number: u32| call("GET", format!("/bucket/k?partNumber={number}")).header("x-amz-checksum-mode", "ENABLED");
     let got = fixture.send(of_part(5)).await.is(206, "");
@@ -105,7 +105,7 @@ async fn from_create_to_the_parts_of_the_object() {
     {
         assert_eq!(attributes.one(root, name), value, "{name}");
     }
-    // An object in one piece is its own first part.
+    // A single-part object is its own part 1.
     fixture.put("single", "abc").await;
     let got = fixture.send(call("GET", "/bucket/single?partNumber=1")).await.is(206, "");
     assert_eq!((got.header("content-range"), got.header("x-amz-mp-parts-count")), (Some("bytes 0-2/3"), None));
@@ -136,7 +136,7 @@ async fn lists_of_parts_that_are_wrong() {
     }
     complete(&fixture, "k", "unknown", &list(&[(1, "x")]), &[]).await.is(404, "NoSuchUpload");
     assert_eq!(fixture.key_count(), 0);
-    // Named twice running it is one part, as it was sent last.
+    // If a part is listed twice in a row, the last entry wins.
     let good = list(&[(1, &other), (1, &tag)]);
     complete(&fixture, "k", &upload, &good, &[("if-match", "*")]).await.is(404, "NoSuchKey");
     complete(&fixture, "k", &upload, &good, &[("x-amz-mp-object-size", "11")]).await.is(400, "InvalidArgument");
@@ -174,7 +174,7 @@ async fn a_bucket_of_nothing_but_uploads_is_empty() {
     assert_eq!(
         fixture.twin.state.lock().buckets["bucket"].uploads.len(),
         3,
-        "they are left alone where the bucket stays"
+        "a failed DeleteBucket must not abort uploads"
     );
     fixture.send(call("DELETE", "/bucket/k")).await.is(204, "");
     fixture.send(call("DELETE", "/bucket")).await.is(204, "");
@@ -285,7 +285,7 @@ async fn claims_about_an_object_that_cannot_be_read_are_refused() {
         let unreadable = call("POST", format!("/bucket/k?uploadId={upload}")).body(document.clone());
         fixture.send(unreadable.header(name, b"\xe9")).await.is(400, code);
     }
-    // Nor is the whole copied where a range of it was meant.
+    // A malformed range must not result in a copy of the whole source.
     let copy =
         call("PUT", format!("/bucket/k?uploadId={upload}&partNumber=2")).header("x-amz-copy-source", "/bucket/s");
     fixture.put("s", body).await;
@@ -376,7 +376,7 @@ async fn a_list_may_name_ten_thousand_parts() {
     let upload = create(&fixture, "k", &[]).await;
     let tag = "0".repeat(32);
     let most: Vec<(u32, &str)> = (1..=10_000).map(|number| (number, tag.as_str())).collect();
-    // It is read, and only then found to name what was never sent.
+    // The list is parsed successfully, and is rejected only because its parts were never uploaded.
     complete(&fixture, "k", &upload, &list(&most), &[]).await.is(400, "InvalidPart");
     let million = format!("<CompleteMultipartUpload>{}</CompleteMultipartUpload>", "<Part/>".repeat(1_000_000));
     complete(&fixture, "k", &upload, &million, &[]).await.is(400, "MalformedXML");

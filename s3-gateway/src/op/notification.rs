@@ -1,4 +1,5 @@
-//! Who is told what happens to a bucket's keys (S3 API, "PutBucketNotificationConfiguration" and its GET). The OM tells them; it knows which targets there are.
+//! Event notification configuration (S3 API, "PutBucketNotificationConfiguration",
+//! "GetBucketNotificationConfiguration"). The OM validates the targets and sends the notifications.
 
 use std::collections::BTreeSet;
 
@@ -12,19 +13,20 @@ use crate::gateway::Gateway;
 use crate::response::Response;
 use crate::xml::{Element, document, parse};
 
-/// LIMIT: bytes of a configuration.
+/// LIMIT: maximum size of a notification configuration in bytes.
 const CONFIGURATION_MAX: usize = 256 << 10;
-/// LIMIT: targets of a bucket (S3).
+/// LIMIT: maximum number of notification targets per bucket, as in S3.
 const RULES_MAX: usize = 100;
 const ROOT: &str = "NotificationConfiguration";
-/// Elements of a target with that of its ARN, by their number.
+/// For each kind of target, the name of its configuration element and of the child element that contains its ARN. A
+/// rule's `kind` is the index in this array plus 1.
 const KINDS: [(&str, &str); 3] =
     [("QueueConfiguration", "Queue"), ("TopicConfiguration", "Topic"), ("CloudFunctionConfiguration", "CloudFunction")];
 
 fn read(bytes: &[u8], rng: &dyn Rng) -> S3Result<om::Notification> {
     let root = parse(bytes, ROOT)?;
     if root.child("EventBridgeConfiguration")?.is_some() {
-        return Err(S3Error::not_implemented("the delivery of events to EventBridge"));
+        return Err(S3Error::not_implemented("event delivery to EventBridge"));
     }
     root.only(&KINDS.map(|(element, _)| element))?;
     let mut rules = Vec::new();
@@ -48,7 +50,7 @@ fn read(bytes: &[u8], rng: &dyn Rng) -> S3Result<om::Notification> {
     if rules.len() > RULES_MAX {
         return Err(S3Error::new(
             S3Code::InvalidArgument,
-            format!("{} targets; {RULES_MAX} are the most", rules.len()),
+            format!("{} notification targets exceed the maximum of {RULES_MAX}", rules.len()),
         ));
     }
     Ok(om::Notification { rules })
@@ -63,7 +65,7 @@ fn read_rule(element: &Element<'_>, target: &'static str) -> S3Result<Rule> {
         ..Rule::default()
     };
     if rule.events.is_empty() {
-        return Err(S3Error::new(S3Code::MalformedXML, "a target needs an Event"));
+        return Err(S3Error::new(S3Code::MalformedXML, "a target must specify at least one Event"));
     }
     let Some(filter) = element.child("Filter")? else { return Ok(rule) };
     filter.only(&["S3Key"])?;
@@ -115,13 +117,13 @@ fn write(notification: &om::Notification) -> Response {
 }
 
 impl<B: Backend> Gateway<B> {
-    /// Who is told.
+    /// Returns a bucket's notification configuration.
     pub(super) async fn get_bucket_notification(&self, request: Request) -> S3Result<Response> {
         let set: Option<om::Notification> = self.setting(&request, SettingKind::Notification).await?;
         Ok(write(&set.unwrap_or_default()))
     }
 
-    /// Changes that; an empty document ends it.
+    /// Replaces a bucket's notification configuration. An empty document disables notifications.
     pub(super) async fn put_bucket_notification(&self, mut request: Request) -> S3Result<Response> {
         let (bytes, _reservation) = self.document(&mut request, CONFIGURATION_MAX).await?;
         let notification = read(&bytes, &*self.env.rng)?;

@@ -1,4 +1,4 @@
-//! What operations on objects share: look-ups, conditions from headers, facts on answers, commits.
+//! Helpers shared by object operations: request headers, preconditions, response headers and commits.
 
 use http::StatusCode;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
@@ -23,13 +23,13 @@ pub(super) static CHECKSUM_TYPE: HeaderName = HeaderName::from_static("x-amz-che
 pub(super) static PARTS_COUNT: HeaderName = HeaderName::from_static("x-amz-mp-parts-count");
 static CHECKSUM_MODE: HeaderName = HeaderName::from_static("x-amz-checksum-mode");
 
-/// How an object comes about, or gets bytes.
+/// The kind of request that creates or extends an object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Origin {
     Put,
     Copy,
     Form,
-    /// Its blocks go behind those of the object.
+    /// The new blocks are appended to an existing object.
     Appended,
 }
 
@@ -43,38 +43,39 @@ impl Origin {
     }
 }
 
-/// A header's text; `None` where it is absent or no text.
+/// Returns a header's value, or `None` if the header is absent or not ASCII text.
 pub(super) fn text(headers: &HeaderMap, name: impl http::header::AsHeaderName) -> Option<&str> {
     headers.get(name).and_then(|value| value.to_str().ok())
 }
 
-/// The text of a header that the client relies on, such as a condition or a claim: taken for absent, a write would be made that must not be.
+/// Returns the value of a header that must not be silently ignored, such as a precondition or an expected size.
+/// Treating an unreadable value as absent could allow a write that the client meant to prevent.
 ///
 /// # Errors
-/// `InvalidArgument` where it is no text, and where it comes more than once: nobody could say which line is meant.
+/// `InvalidArgument` if the value is not ASCII text, or if the header is repeated and therefore ambiguous.
 pub(crate) fn required_text<'a>(headers: &'a HeaderMap, name: &str) -> S3Result<Option<&'a str>> {
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else { return Ok(None) };
     let invalid = |why: &str| S3Error::invalid_argument(name, value.as_bytes(), format!("the header {name} {why}"));
     if values.next().is_some() {
-        return Err(invalid("is expected once, and came several times"));
+        return Err(invalid("must not be repeated"));
     }
-    value.to_str().map(Some).map_err(|_| invalid("holds characters beyond ASCII"))
+    value.to_str().map(Some).map_err(|_| invalid("contains non-ASCII characters"))
 }
 
-/// A part's number, from a query.
+/// Parses the `partNumber` query parameter.
 ///
 /// # Errors
-/// `InvalidArgument` where it is none of 1 to 10,000.
+/// `InvalidArgument` if the value is not an integer from 1 to 10,000.
 pub(super) fn part_number(value: &[u8]) -> S3Result<u32> {
     let number = std::str::from_utf8(value).ok().and_then(|text| text.parse::<u32>().ok());
     number.filter(|number| (1..=PART_NUMBER_MAX).contains(number)).ok_or_else(|| {
-        let message = format!("partNumber must be a whole number from 1 to {PART_NUMBER_MAX}");
+        let message = format!("partNumber must be an integer from 1 to {PART_NUMBER_MAX}");
         S3Error::invalid_argument("partNumber", value, message)
     })
 }
 
-/// Conditions of a read.
+/// Returns the preconditions of a read.
 fn read_conditions(headers: &HeaderMap) -> ReadConditions<'_> {
     ReadConditions {
         if_match: text(headers, header::IF_MATCH),
@@ -84,10 +85,11 @@ fn read_conditions(headers: &HeaderMap) -> ReadConditions<'_> {
     }
 }
 
-/// Conditions of a write.
+/// Returns the preconditions of a write.
 ///
 /// # Errors
-/// `NotImplemented` for those that S3 does not serve: taken for granted they would lose a write; and as [`required_text`].
+/// `NotImplemented` for conditions that S3 does not support on writes, because ignoring them could cause a lost update.
+/// Also the errors of [`strict_text`].
 pub(super) fn put_conditions(headers: &HeaderMap) -> S3Result<Option<om::Conditions>> {
     for name in [header::IF_MODIFIED_SINCE, header::IF_UNMODIFIED_SINCE] {
         if headers.contains_key(&name) {
@@ -100,18 +102,19 @@ pub(super) fn put_conditions(headers: &HeaderMap) -> S3Result<Option<om::Conditi
 }
 
 fn condition_not_served(name: &str) -> S3Error {
-    S3Error::not_implemented(format_args!("the condition {name} of this form on a write"))
+    S3Error::not_implemented(format_args!("this form of {name} on a write"))
 }
 
-/// Whether the client wants to see checksums.
+/// Returns true if the client asked for checksums with `x-amz-checksum-mode`.
 pub(super) fn wants_checksum(headers: &HeaderMap) -> bool {
     text(headers, &CHECKSUM_MODE).is_some_and(|mode| mode.eq_ignore_ascii_case("enabled"))
 }
 
-/// Judges the conditions of a read. The answer, where the client has the object already.
+/// Evaluates the preconditions of a read. Returns a 304 response if the client's copy is current, and `None` if the
+/// read should proceed.
 ///
 /// # Errors
-/// `PreconditionFailed`.
+/// `PreconditionFailed` if a precondition does not hold.
 pub(super) fn judge(headers: &HeaderMap, info: &om::KeyInfo) -> S3Result<Option<Response>> {
     match read_conditions(headers).judge(&ETag::of(info), info.modified_ms) {
         Verdict::Holds => Ok(None),
@@ -124,7 +127,7 @@ pub(super) fn judge(headers: &HeaderMap, info: &om::KeyInfo) -> S3Result<Option<
     }
 }
 
-/// Sets the headers of a checksum.
+/// Sets the headers for a checksum's value and type.
 pub(super) fn put_checksum(out: &mut HeaderMap, sum: Option<&om::Checksum>) {
     let Some(sum) = sum else { return };
     let Some(algorithm) = Algorithm::from_number(sum.algorithm) else { return };
@@ -134,14 +137,14 @@ pub(super) fn put_checksum(out: &mut HeaderMap, sum: Option<&om::Checksum>) {
     }
 }
 
-/// Sets an entity tag.
+/// Sets the `ETag` header.
 pub(super) fn put_etag(out: &mut HeaderMap, etag: ETag) {
     if let Ok(value) = HeaderValue::try_from(etag.quoted()) {
         out.insert(header::ETAG, value);
     }
 }
 
-/// Sets `ETag` and `Last-Modified`: what also a 304 tells.
+/// Sets `ETag` and `Last-Modified`, which a 304 response also includes.
 fn put_validators(out: &mut HeaderMap, info: &om::KeyInfo) {
     put_etag(out, ETag::of(info));
     if let Ok(value) = HeaderValue::try_from(http_date(info.modified_ms)) {
@@ -149,10 +152,10 @@ fn put_validators(out: &mut HeaderMap, info: &om::KeyInfo) {
     }
 }
 
-/// Sets everything about an object but its length and checksum.
+/// Sets all response headers that describe an object, except its length and checksum.
 ///
 /// # Errors
-/// `InvalidArgument` for an override that cannot be a header.
+/// `InvalidArgument` if a `response-*` override is not a valid header value.
 pub(super) fn put_facts<'q>(
     out: &mut HeaderMap,
     info: &om::KeyInfo,
@@ -165,10 +168,11 @@ pub(super) fn put_facts<'q>(
 }
 
 impl<B: Backend> Gateway<B> {
-    /// Makes what a writer wrote a key, or puts it behind one.
+    /// Commits written data as a key, or appends it to an existing key.
     ///
     /// # Errors
-    /// Those of the OM; a bucket that was made anew meanwhile is `ServiceUnavailable`: the client's retry will see it.
+    /// The OM's errors. `ServiceUnavailable` if the bucket was deleted and recreated in the meantime; the client's
+    /// retry then uses the new bucket.
     pub(super) async fn commit(
         &self,
         place: &Place,
@@ -189,20 +193,20 @@ impl<B: Backend> Gateway<B> {
             origin: origin.to_om() as i32,
             ..om::CommitKey::default()
         });
-        // Only inline values are ever committed twice.
+        // Only the commit of an inline value is ever retried.
         let again = request.is_inline.then(|| request.clone());
         let refused = match self.client.commit_key(&ctx, request).await {
             Ok(committed) => return Ok(committed),
             Err(error) => error,
         };
-        // What the cache said of the bucket is old.
+        // These errors mean that the cached bucket info is stale.
         let stale = matches!(refused.code, ErrorCode::BucketNotFound | ErrorCode::BucketChanged | ErrorCode::TooLarge);
         if stale {
             self.buckets.forget(&place.volume, &place.bucket);
         }
         match (refused.code, again) {
             (ErrorCode::TooLarge, Some(mut request)) => {
-                // The bucket takes no inline values of this size any more.
+                // The bucket no longer accepts inline values of this size, so write the value to a block.
                 let bucket = om::BucketInfo { inline_max: 0, ..bucket.clone() };
                 let mut writer = self.client.writer(&ctx, &bucket, None)?;
                 writer.write(std::mem::take(&mut request.inline)).await?;

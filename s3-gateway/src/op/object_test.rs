@@ -1,4 +1,4 @@
-//! Objects: put, get, head, copy, delete.
+//! Tests of object operations: put, get, head, copy, delete, rename and append.
 
 use bytes::Bytes;
 use ozone_common::{Error, ErrorCode};
@@ -46,13 +46,13 @@ async fn inline_values_travel_in_the_commit_and_fall_back_to_blocks() {
     fixture.twin.state.lock().inline_max = 4096;
     fixture.send(call("PUT", "/inline-bucket")).await.ok();
     fixture.send(call("PUT", "/inline-bucket/k").body("small")).await.ok();
-    // The bucket takes none any more, which the cached bucket does not say.
+    // Disable inline values without updating the gateway's cached bucket.
     fixture.twin.state.lock().buckets.get_mut("inline-bucket").unwrap().info.inline_max = 0;
     fixture.send(call("PUT", "/inline-bucket/l").body("small")).await.ok();
     for key in ["k", "l"] {
         assert_eq!(fixture.send(call("GET", format!("/inline-bucket/{key}"))).await.ok().body, "small");
     }
-    // The cache was told: one commit is enough now.
+    // The cache entry was invalidated, so the next PUT needs only one commit.
     let commits = || fixture.twin.state.lock().calls["commit_key"];
     let before = commits();
     fixture.send(call("PUT", "/inline-bucket/m").body("small")).await.ok();
@@ -70,7 +70,8 @@ async fn a_put_asks_for_its_bucket_once_in_a_while_and_sees_that_it_is_gone() {
     fixture.send(call("PUT", "/bucket/k").body("x")).await.is(404, "NoSuchBucket");
     fixture.send(call("PUT", "/bucket")).await.ok();
     fixture.put("k", "x").await;
-    // Made anew behind this gateway's back: what was written for the old one is not the new one's.
+    // Simulate recreating the bucket through another gateway. Data written for the old bucket must not be committed to
+    // the new one.
     fixture.twin.state.lock().buckets.get_mut("bucket").unwrap().info.id += 100;
     fixture.send(call("PUT", "/bucket/k").body("x")).await.is(503, "ServiceUnavailable");
     fixture.send(call("PUT", "/bucket/k").body("x")).await.ok();
@@ -112,16 +113,16 @@ async fn checksums_are_kept_and_told() {
         let (name, value) = (algorithm.header().as_str(), sum(algorithm, &body));
         let put = fixture.send(call("PUT", "/bucket/k").body(body.clone()).header(name, &value)).await.ok();
         assert_eq!((put.header(name), put.header("x-amz-checksum-type")), (Some(&*value), Some("FULL_OBJECT")));
-        assert_eq!(fixture.get("k").await.header(name), None, "only where asked for");
+        assert_eq!(fixture.get("k").await.header(name), None, "returned only on request");
         for method in ["GET", "HEAD"] {
             let asked = call(method, "/bucket/k").header("x-amz-checksum-mode", "ENABLED");
             assert_eq!(fixture.send(asked).await.ok().header(name), Some(&*value));
         }
         let ranged = call("GET", "/bucket/k").header("x-amz-checksum-mode", "ENABLED").header("range", "bytes=0-5");
-        assert_eq!(fixture.send(ranged).await.is(206, "").header(name), None, "it is not that of the range");
+        assert_eq!(fixture.send(ranged).await.is(206, "").header(name), None, "a range has no checksum");
     }
     let put = fixture.put("l", body.clone()).await;
-    assert_eq!(put.header("x-amz-checksum-crc64nvme"), Some(&*sum(Algorithm::Crc64Nvme, &body)), "kept in any case");
+    assert_eq!(put.header("x-amz-checksum-crc64nvme"), Some(&*sum(Algorithm::Crc64Nvme, &body)), "stored by default");
 }
 
 #[tokio::test]
@@ -281,7 +282,7 @@ async fn reads_that_fail_before_and_behind_the_first_byte() {
     fixture.twin.state.lock().fail_read_at = Some(2000);
     let broken = fixture.get("k").await.ok();
     assert_eq!(broken.body.len(), 2000);
-    assert!(broken.broken.is_some(), "the connection must break, not end");
+    assert!(broken.broken.is_some(), "the connection must be aborted, not closed normally");
     fixture.get("absent").await.is(404, "NoSuchKey");
     fixture.send(call("HEAD", "/bucket/absent")).await.is(404, "NoSuchKey");
     fixture.send(call("GET", "/absent/k")).await.is(404, "NoSuchBucket");
@@ -295,7 +296,7 @@ async fn commits_that_fail_are_told_as_what_they_are() {
         (ErrorCode::GrantExpired, 503, "ServiceUnavailable"),
         (ErrorCode::KeyAlreadyExists, 412, "PreconditionFailed"),
     ] {
-        fixture.twin.state.lock().fail_commit = Some(Error::new(code, "as asked for"));
+        fixture.twin.state.lock().fail_commit = Some(Error::new(code, "injected failure"));
         fixture.send(call("PUT", "/bucket/k").body("x")).await.is(status, name);
     }
     assert_eq!(fixture.key_count(), 0);
@@ -503,7 +504,8 @@ async fn bytes_are_appended_where_the_object_ends() {
         fixture.send(append(stale, "x")).await.is(400, "InvalidWriteOffset");
     }
     fixture.send(append("eight", "x")).await.is(400, "InvalidArgument");
-    // Who replaces what somebody has appended to meanwhile has lost, and is not told to try again.
+    // A conditional overwrite that lost a race with an append fails its precondition. It does not get a retryable
+    // error.
     let replace = call("PUT", "/bucket/log").body("x").header("if-match", first.etag());
     fixture.send(replace).await.is(412, "PreconditionFailed");
     fixture

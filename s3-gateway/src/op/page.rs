@@ -1,4 +1,4 @@
-//! What listings have in common: page sizes, url encoding, continuation tokens.
+//! Helpers shared by all listings: page sizes, URL encoding and continuation tokens.
 
 use std::borrow::Cow;
 
@@ -11,44 +11,45 @@ use ring::hmac;
 use crate::error::{S3Error, S3Result};
 use crate::route::{Query, is_plain, percent_encode};
 
-/// The form of tokens; another one is refused.
+/// The format version of continuation tokens. Tokens of any other version are rejected.
 const TOKEN_VERSION: u8 = 1;
 const SIGNATURE_LENGTH: usize = 8;
 
-/// How many entries a page may have: `max-keys` and its like. More than 1,000 are cut.
+/// Returns the page size from a parameter such as `max-keys`, capped at 1,000.
 ///
 /// # Errors
-/// `InvalidArgument` where it is no number of 0 to 2^31-1.
+/// `InvalidArgument` if the value is not an integer from 0 to 2^31-1.
 pub(super) fn limit(query: &Query, name: &str) -> S3Result<u32> {
     Ok(query.number(name)?.map_or(LIST_LIMIT_MAX, |number| number.min(LIST_LIMIT_MAX)))
 }
 
-/// Whether names are to be percent-encoded.
+/// Returns true if the request asks for percent-encoded names.
 ///
 /// # Errors
-/// `InvalidArgument` for anything but `url`.
+/// `InvalidArgument` if `encoding-type` has any value other than `url`.
 pub(super) fn url_encoded(query: &Query) -> S3Result<bool> {
     match query.bytes("encoding-type") {
         None | Some(b"") => Ok(false),
         Some(b"url") => Ok(true),
-        Some(other) => Err(S3Error::invalid_argument("encoding-type", other, "`url` is the only encoding of names")),
+        Some(other) => Err(S3Error::invalid_argument("encoding-type", other, "encoding-type must be `url`")),
     }
 }
 
-/// A name as a listing shows it.
+/// Formats a key or prefix for a listing, with percent-encoding if `url_encode` is true.
 pub(super) fn name(bytes: &[u8], url: bool) -> Cow<'_, str> {
     match url {
         true if !is_plain(bytes) => {
             let mut text = Vec::with_capacity(bytes.len() * 3);
             percent_encode(bytes, true, &mut text);
-            // Encoded bytes are ASCII.
+            // Percent-encoded text is always ASCII.
             Cow::Owned(String::from_utf8(text).unwrap_or_default())
         }
         _ => String::from_utf8_lossy(bytes),
     }
 }
 
-/// A token that says where the next page starts: behind `last`. Opaque to clients; signed, so that one they made up is told from it.
+/// Creates the continuation token for a page that starts after `last`. The token is opaque to clients, and is signed so
+/// that made-up tokens can be detected.
 pub(super) fn token(key: &hmac::Key, last: &[u8]) -> String {
     let mut bytes = Vec::with_capacity(1 + SIGNATURE_LENGTH + last.len());
     bytes.push(TOKEN_VERSION);
@@ -64,22 +65,20 @@ fn signature(key: &hmac::Key, last: &[u8]) -> [u8; SIGNATURE_LENGTH] {
     signature
 }
 
-/// What [`token`] was given.
+/// Returns the key that was passed to [`token`].
 ///
 /// # Errors
-/// `InvalidArgument` where the text is no token of this cluster.
+/// `InvalidArgument` if this cluster did not issue the token.
 pub(super) fn parse_token(key: &hmac::Key, text: &[u8]) -> S3Result<Bytes> {
     let parse = || {
         let bytes = Bytes::from(URL_SAFE_NO_PAD.decode(text).ok()?);
         let (version, rest) = bytes.split_first()?;
         let (signed, last) = rest.split_at_checked(SIGNATURE_LENGTH)?;
-        // No secret hangs on the time that this takes: a token gives access to nothing.
+        // The comparison need not be constant-time, because a token grants no access.
         let valid = *version == TOKEN_VERSION && !last.is_empty() && signed == signature(key, last);
         valid.then(|| bytes.slice_ref(last))
     };
-    parse().ok_or_else(|| {
-        S3Error::invalid_argument("continuation-token", text, "the continuation token is none that this server gave")
-    })
+    parse().ok_or_else(|| S3Error::invalid_argument("continuation-token", text, "the continuation token is invalid"))
 }
 
 #[cfg(test)]
@@ -133,7 +132,7 @@ mod tests {
             prop_assert_eq!(parse_token(&key, text.as_bytes()).unwrap(), last.as_slice());
             let other_key = hmac::Key::new(hmac::HMAC_SHA256, b"another");
             prop_assert!(parse_token(&other_key, text.as_bytes()).is_err());
-            // One changed character is noticed.
+            // Changing any single character invalidates the token.
             let mut other = text.clone().into_bytes();
             let at = at % other.len();
             let alphabet = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";

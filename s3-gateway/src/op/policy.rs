@@ -1,5 +1,7 @@
-//! What a bucket's owner says about access to it: policy, public access block, ownership controls (S3 API, "PutBucketPolicy", "GetBucketPolicyStatus",
-//! "PutPublicAccessBlock", "PutBucketOwnershipControls", and their GETs and DELETEs).
+//! A bucket's access settings: policy, public access block and ownership controls.
+//!
+//! See S3 API, "PutBucketPolicy", "GetBucketPolicyStatus", "PutPublicAccessBlock", "PutBucketOwnershipControls" and the
+//! corresponding GET and DELETE operations.
 
 use http::header::{self, HeaderValue};
 use ozone_client::proto::om::v1::{self as om, SettingKind};
@@ -13,7 +15,7 @@ use crate::gateway::Gateway;
 use crate::response::Response;
 use crate::xml::{document, parse};
 
-/// LIMIT: bytes of a document with a few values.
+/// LIMIT: maximum size in bytes of a public access block or ownership controls document.
 const DOCUMENT_MAX: usize = 16 << 10;
 
 fn truth(text: Option<&str>) -> S3Result<bool> {
@@ -21,34 +23,35 @@ fn truth(text: Option<&str>) -> S3Result<bool> {
         None => Ok(false),
         Some(text) if text.eq_ignore_ascii_case("true") => Ok(true),
         Some(text) if text.eq_ignore_ascii_case("false") => Ok(false),
-        Some(_) => Err(S3Error::new(S3Code::MalformedXML, "a value is neither true nor false")),
+        Some(_) => Err(S3Error::new(S3Code::MalformedXML, "a boolean element must be true or false")),
     }
 }
 
 impl<B: Backend> Gateway<B> {
-    /// Changes what the request's bucket says about access. From then on this gateway judges by it; others do within a second.
+    /// Changes an access setting of the request's bucket. The change takes effect immediately on this gateway, and
+    /// within a second on all others.
     pub(super) async fn put_access(&self, request: &Request, setting: om::Setting) -> S3Result<()> {
         self.change_setting(request, setting.kind(), setting.document).await
     }
 
-    /// Replaces the policy.
+    /// Replaces a bucket's policy.
     pub(super) async fn put_bucket_policy(&self, mut request: Request) -> S3Result<Response> {
         let (bytes, _reservation) = self.document(&mut request, POLICY_LENGTH_MAX).await?;
         let malformed = |message: String| S3Error::new(S3Code::MalformedPolicy, message);
-        let text = std::str::from_utf8(&bytes).map_err(|_| malformed("the policy is not UTF-8".to_owned()))?;
+        let text = std::str::from_utf8(&bytes).map_err(|_| malformed("the policy is not valid UTF-8".to_owned()))?;
         let bucket = self.fresh_bucket(&request).await?;
         let policy = Policy::of_bucket(text, &bucket.name).map_err(|error| malformed(error.to_string()))?;
         if policy.is_public() && bucket.rules().block.block_policy {
             return Err(S3Error::new(
                 S3Code::AccessDenied,
-                "the bucket's public access block lets no public policy be set",
+                "the bucket's BlockPublicPolicy setting forbids public policies",
             ));
         }
         self.change_setting(&request, SettingKind::Policy, Some(bytes)).await?;
         Ok(Response::no_content())
     }
 
-    /// The policy as its author wrote it.
+    /// Returns a bucket's policy exactly as it was submitted.
     pub(super) async fn get_bucket_policy(&self, request: Request) -> S3Result<Response> {
         let get = om::GetSetting { address: Some(request.bucket_address()?), kind: SettingKind::Policy as i32 };
         match self.client.get_setting(&self.ctx(&request), get).await?.document {
@@ -61,13 +64,13 @@ impl<B: Backend> Gateway<B> {
         }
     }
 
-    /// Whether the bucket is open to the public.
+    /// Returns whether a bucket is public.
     pub(super) async fn get_bucket_policy_status(&self, request: Request) -> S3Result<Response> {
         let is_public = self.fresh_bucket(&request).await?.rules().is_public();
         Ok(Response::xml(document("PolicyStatus", |out| out.value("IsPublic", is_public))))
     }
 
-    /// Replaces the block.
+    /// Replaces a bucket's public access block.
     pub(super) async fn put_public_access_block(&self, mut request: Request) -> S3Result<Response> {
         let (bytes, _reservation) = self.document(&mut request, DOCUMENT_MAX).await?;
         let root = parse(&bytes, "PublicAccessBlockConfiguration")?;
@@ -81,7 +84,7 @@ impl<B: Backend> Gateway<B> {
         Ok(Response::ok())
     }
 
-    /// The block.
+    /// Returns a bucket's public access block.
     pub(super) async fn get_public_access_block(&self, request: Request) -> S3Result<Response> {
         let block = self.fresh_bucket(&request).await?.settings.access.block;
         let block = block.ok_or(S3Code::NoSuchPublicAccessBlockConfiguration)?;
@@ -93,37 +96,38 @@ impl<B: Backend> Gateway<B> {
         })))
     }
 
-    /// Takes the block away.
+    /// Removes a bucket's public access block.
     pub(super) async fn delete_public_access_block(&self, request: Request) -> S3Result<Response> {
         self.put_access(&request, block_setting(None)).await?;
         Ok(Response::no_content())
     }
 
-    /// Says whose objects are. ACLs that gave something must be gone before they are switched off: else nobody would notice who lost what.
+    /// Sets a bucket's ownership controls. ACLs can be disabled only if the bucket's ACL is private, because its
+    /// grantees would otherwise lose access without anyone noticing.
     pub(super) async fn put_bucket_ownership_controls(&self, mut request: Request) -> S3Result<Response> {
         let (bytes, _reservation) = self.document(&mut request, DOCUMENT_MAX).await?;
         let root = parse(&bytes, "OwnershipControls")?;
         let mut rules = root.all("Rule");
         let (Some(rule), None) = (rules.next(), rules.next()) else {
-            return Err(S3Error::new(S3Code::MalformedXML, "one element `Rule` is needed"));
+            return Err(S3Error::new(S3Code::MalformedXML, "OwnershipControls must contain exactly one Rule"));
         };
         let ownership = Ownership::parse(rule.require("ObjectOwnership")?.trim()).ok_or_else(|| {
             S3Error::new(
                 S3Code::MalformedXML,
-                "BucketOwnerEnforced, BucketOwnerPreferred and ObjectWriter are possible",
+                "ObjectOwnership must be BucketOwnerEnforced, BucketOwnerPreferred or ObjectWriter",
             )
         })?;
         let bucket = self.fresh_bucket(&request).await?;
         let is_open = |acl: &Acl| !acl.is_private(&bucket.owner);
         if ownership == Ownership::BucketOwnerEnforced && bucket.rules().acl.is_some_and(is_open) {
-            let message = "the bucket's ACL gives something to others: make it private first";
+            let message = "the bucket's ACL grants access to other users; make it private before disabling ACLs";
             return Err(S3Error::new(S3Code::InvalidBucketAclWithObjectOwnership, message));
         }
         self.put_access(&request, ownership_setting(Some(ownership))).await?;
         Ok(Response::ok())
     }
 
-    /// Whose objects are, where that was said.
+    /// Returns a bucket's ownership controls, if it has any.
     pub(super) async fn get_bucket_ownership_controls(&self, request: Request) -> S3Result<Response> {
         let ownership = self.fresh_bucket(&request).await?.settings.access.controls;
         let ownership = ownership.ok_or(S3Code::OwnershipControlsNotFoundError)?;
@@ -132,7 +136,7 @@ impl<B: Backend> Gateway<B> {
         })))
     }
 
-    /// Takes the controls away: then objects are their writers'.
+    /// Removes a bucket's ownership controls. Objects then belong to their writers.
     pub(super) async fn delete_bucket_ownership_controls(&self, request: Request) -> S3Result<Response> {
         self.put_access(&request, ownership_setting(None)).await?;
         Ok(Response::no_content())

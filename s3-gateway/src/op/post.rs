@@ -1,4 +1,5 @@
-//! PostObject: a browser's form (S3 API, "POST Object"). Its fields become the headers of a PUT, which is judged and served as every other.
+//! PostObject: uploads from HTML forms (S3 API, "POST Object"). The form's fields become the headers of a PutObject
+//! request, which is then authorized and served like any other.
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -16,7 +17,7 @@ use crate::response::Response;
 use crate::route::{Op, Target, check_headers, key_name, percent_encode};
 use crate::xml::plain_document;
 
-/// Fields that are headers of the object, besides those that begin with `x-amz-`.
+/// Form fields that become request headers, in addition to fields that start with `x-amz-`.
 const HEADERS: [&str; 7] = [
     "cache-control",
     "content-disposition",
@@ -27,7 +28,7 @@ const HEADERS: [&str; 7] = [
     "expires",
 ];
 
-/// What a form asks to be answered with.
+/// The response that a form requests for a successful upload.
 struct Answer {
     redirect: Option<String>,
     status: StatusCode,
@@ -46,18 +47,18 @@ impl Answer {
     }
 }
 
-/// The headers that a form's fields are.
+/// Converts a form's fields to request headers.
 fn headers_of(form: &Form, host: Option<HeaderValue>) -> S3Result<HeaderMap> {
     let mut headers = HeaderMap::new();
     for (name, value) in &form.fields {
         let header = match name.as_str() {
             "acl" => "x-amz-acl",
-            // They were verified, or say what is done later.
+            // Skip the signature fields, which have already been verified.
             "x-amz-signature" | "x-amz-credential" | "x-amz-algorithm" | "x-amz-date" => continue,
             name if name.starts_with("x-amz-") || HEADERS.contains(&name) => name,
             _ => continue,
         };
-        let invalid = || S3Error::invalid_argument(name, value.as_bytes(), "the field is no valid header");
+        let invalid = || S3Error::invalid_argument(name, value.as_bytes(), "the form field is not a valid header");
         let header = HeaderName::from_bytes(header.as_bytes()).map_err(|_| invalid())?;
         headers.insert(header, HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?);
     }
@@ -81,33 +82,33 @@ fn headers_of(form: &Form, host: Option<HeaderValue>) -> S3Result<HeaderMap> {
 }
 
 impl<B: Backend> Gateway<B> {
-    /// Makes an object of a form.
+    /// Creates an object from an HTML form upload.
     pub(super) async fn post_object(&self, request: Request) -> S3Result<Response> {
         if request.identity.means() != Means::Nothing {
             return Err(S3Error::new(
                 S3Code::InvalidRequest,
-                "a form says by its fields who sends it, and nowhere else",
+                "a POST upload must authenticate through its form fields, not through headers or the URL",
             ));
         }
         let content_type = text(&request.headers, header::CONTENT_TYPE).unwrap_or_default();
         let boundary = boundary(content_type).ok_or_else(|| {
-            S3Error::new(S3Code::PreconditionFailed, "a POST must be of the type multipart/form-data, with a boundary")
+            S3Error::new(S3Code::PreconditionFailed, "a POST upload must be multipart/form-data with a boundary")
         })?;
         let boundary = boundary.to_owned();
         let Request { id, target, query, headers, body, peer, .. } = request;
         let Target::Bucket(bucket) = target else { return Err(S3Code::MethodNotAllowed.into()) };
         let mut form = Form::read(body, &boundary).await?;
-        let missing = || S3Error::invalid_argument("key", b"", "the form has no field `key`");
+        let missing = || S3Error::invalid_argument("key", b"", "the form has no `key` field");
         let key = form.field("key").filter(|key| !key.is_empty()).ok_or_else(missing)?;
         let key = key.replace("${filename}", &form.filename);
         let key_bytes = Bytes::from(key.clone().into_bytes());
         let name = key_name(key_bytes.clone())?;
-        // The policy speaks of the bucket that the form is sent to and of the key that comes about, whatever the form says of them.
+        // Check the policy against the actual bucket and the final key, not against the values in the form.
         form.fields.retain(|(name, _)| name != "key");
         form.fields.push(("key".to_owned(), key));
         match form.field("bucket") {
             Some(named) if named != bucket.as_str() => {
-                return Err(S3Error::new(S3Code::AccessDenied, "the form is for another bucket than it is sent to"));
+                return Err(S3Error::new(S3Code::AccessDenied, "the form's `bucket` field does not match the URL"));
             }
             Some(_) => {}
             None => form.fields.push(("bucket".to_owned(), bucket.as_str().to_owned())),

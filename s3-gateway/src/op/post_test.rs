@@ -1,4 +1,5 @@
-//! Browser forms, from router to answer. What their policies say is tested beside them (`ozone-iam`), and their signatures here.
+//! Tests of HTML form uploads from the router to the response, including their signatures. `ozone-iam` tests the
+//! evaluation of POST policies.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -8,7 +9,7 @@ use ring::hmac;
 use super::test_support::{Answer, Fixture, call};
 use crate::config::ObjectOwnership;
 
-/// A day after the fixture's clock begins.
+/// One day after the start of the fixture's clock.
 const EXPIRATION: &str = "1994-11-07T08:49:37Z";
 const CONDITIONS: &str =
     r#"{"bucket": "bucket"}, ["starts-with", "$key", "user/"], {"acl": "private"}, ["content-length-range", 1, 10]"#;
@@ -25,7 +26,7 @@ fn policy(expiration: &str, conditions: &str) -> String {
     STANDARD.encode(format!(r#"{{"expiration": "{expiration}", "conditions": [{conditions}]}}"#))
 }
 
-/// Signature version 2, with the secret that every user of the fixture has.
+/// Signs a policy with signature version 2, using the secret that all users of the fixture share.
 fn sign(policy: &str) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, b"secret");
     STANDARD.encode(hmac::sign(&key, policy.as_bytes()))
@@ -78,12 +79,12 @@ async fn a_signed_form_makes_an_object_of_its_signer() {
         (without("signature"), "x", 400, "InvalidArgument"),
         (without("policy"), "x", 400, "InvalidArgument"),
         (without("key"), "x", 400, "InvalidArgument"),
-        // Bob may sign what he likes: the bucket is alice's.
+        // Bob's signature is valid, but the bucket belongs to Alice.
         (with("AWSAccessKeyId", "bob"), "x", 403, "AccessDenied"),
     ] {
         post(&fixture, &fields, file).await.is(status, code);
     }
-    assert_eq!(fixture.key_count(), before, "what is refused leaves no trace");
+    assert_eq!(fixture.key_count(), before, "rejected uploads must not create objects");
 }
 
 #[tokio::test]
@@ -99,7 +100,7 @@ async fn a_form_without_a_policy_is_nobodys() {
     let expected = format!("http://h/page?a=b&bucket=bucket&key=k&etag={etag}");
     assert_eq!((made.status, made.header("location")), (303, Some(&*expected)));
     post(&fixture, &[("key", "k"), ("x-amz-object-lock-event-hold", "ON")], "x").await.is(501, "NotImplemented");
-    // Who is known already sends no form.
+    // A form upload must not also authenticate through headers.
     let form = call("POST", "/bucket").header("content-type", "multipart/form-data; boundary=X");
     fixture.send(form).await.is(400, "InvalidRequest");
 }

@@ -1,4 +1,4 @@
-//! PutObject (S3 API, "PutObject"), and the way of every body to the datanodes.
+//! PutObject (S3 API, "PutObject"), and the code that streams any request body to the datanodes.
 
 use std::collections::HashMap;
 
@@ -23,31 +23,31 @@ use crate::gateway::Gateway;
 use crate::object_meta;
 use crate::response::Response;
 
-/// A body that is durable on the datanodes and belongs to nothing yet.
+/// A body that is durable on the datanodes but is not committed to a key or part yet.
 pub(super) struct Stored {
     pub written: Written,
     pub md5: [u8; 16],
-    /// Of the algorithm that is kept.
+    /// The checksum that is stored with the object.
     pub checksum: Checksum,
-    /// The checksum that the client named.
+    /// The checksum that the client sent.
     pub named: Option<Checksum>,
-    /// With which the bytes are encrypted; none where they are not.
+    /// The encryption salt, or empty if the data is not encrypted.
     pub salt: Bytes,
-    /// How many of the stored bytes are not the body's.
+    /// Number of stored bytes that encryption added.
     pub overhead: u64,
-    /// How many are.
+    /// Length of the body in bytes, without the encryption overhead.
     pub length: u64,
 }
 
 impl Stored {
-    /// What is kept of the encryption of an object that was written at once.
+    /// Returns the encryption metadata to store with a single-part object.
     pub fn encryption(&self, lock: Option<&Lock>) -> Option<om::Encryption> {
         let (salt, overhead) = (self.salt.clone(), self.overhead);
         lock.map(|lock| om::Encryption { salt, overhead, ..lock.encryption.clone() })
     }
 }
 
-/// More than one PUT or part may carry.
+/// Returns the error for a body that exceeds the maximum size of one PUT or part.
 pub(super) fn too_large(length: u64) -> S3Error {
     S3Error::from(S3Code::EntityTooLarge)
         .detail("ProposedSize", length.to_string())
@@ -55,10 +55,10 @@ pub(super) fn too_large(length: u64) -> S3Error {
 }
 
 impl<B: Backend> Gateway<B> {
-    /// What will encrypt an object that a request makes.
+    /// Returns the key with which to encrypt a new object, or `None` if the object is not to be encrypted.
     ///
     /// # Errors
-    /// Those of [`protection`] and of the KMS.
+    /// The errors of [`effective_encryption`] and of the KMS.
     pub(super) async fn lock(&self, headers: &HeaderMap, bucket: &Bucket) -> S3Result<Option<Lock>> {
         match protection(headers, bucket)? {
             Some(protection) => self.keys.lock(protection).await.map(Some),
@@ -66,7 +66,7 @@ impl<B: Backend> Gateway<B> {
         }
     }
 
-    /// Takes `length` bytes for a bucket, and the salt with which they are encrypted.
+    /// Returns a writer for `length` bytes in a bucket, and the salt with which it encrypts them.
     pub(super) fn write(
         &self,
         place: &Place,
@@ -82,13 +82,13 @@ impl<B: Backend> Gateway<B> {
         Ok((Writing::new(writer, Some(lock.sealer(&salt))), salt))
     }
 
-    /// Streams a body to the datanodes, behind bytes at hand. Nothing is committed: that is for the caller to do, who by then knows that everything the
-    /// request says about its body holds.
+    /// Streams `prefix` and then a request body to the datanodes, without committing them. On success the body's
+    /// length, signatures and checksums have been verified, and the caller can commit.
     ///
-    /// cancel-safe: dropped, the blocks written go back with their grant.
+    /// cancel-safe: if the future is dropped, the written blocks are reclaimed when their grant ends.
     ///
     /// # Errors
-    /// Those of the body and of the writer; `EntityTooLarge` over 5 GiB.
+    /// The errors of the body and of the writer, and `EntityTooLarge` if the body exceeds 5 GiB.
     pub(super) async fn store(
         &self,
         place: &Place,
@@ -102,7 +102,7 @@ impl<B: Backend> Gateway<B> {
         if let Some(length) = announced.filter(|length| *length > PUT_LENGTH_MAX) {
             return Err(too_large(length));
         }
-        // ORDER: before memory is reserved, so that a write that waits for datanodes holds none.
+        // ORDER: wait before reserving memory, so that a write that is waiting for datanodes holds no memory.
         self.client.await_placement(&place.ctx, bucket, announced).await?;
         let mut flow = self.memory.flow(announced.unwrap_or(u64::MAX).min(self.write_window())).await?;
         body.want(kept);
@@ -125,14 +125,14 @@ impl<B: Backend> Gateway<B> {
         }
         let digests = body.digests().unwrap_or_default();
         let (Some(md5), Some(checksum)) = (digests.md5, digests.kept) else {
-            return Err(ozone_common::Error::internal("a body ended without its digests").into());
+            return Err(ozone_common::Error::internal("the body ended without an MD5 or checksum").into());
         };
         let written = writer.finish(&place.ctx.renewed(self.timeout())).await?;
         let overhead = written.length - written_before - length;
         Ok(Stored { written, md5, checksum, named: digests.named, salt, overhead, length })
     }
 
-    /// Makes an object.
+    /// Creates or overwrites an object, or appends to it.
     pub(super) async fn put_object(&self, mut request: Request, origin: Origin) -> S3Result<Response> {
         let place = self.place(&request)?;
         let offset = append::offset(&request.headers)?;
@@ -144,7 +144,7 @@ impl<B: Backend> Gateway<B> {
         let mut meta = object_meta::from_headers(&request.headers)?;
         let mut conditions = object::put_conditions(&request.headers)?;
         if offset.is_some() {
-            // Another may begin the object meanwhile.
+            // A concurrent request may create the object first.
             conditions.get_or_insert_default().if_absent = true;
         }
         let bucket = self.bucket(&request, &place.bucket).await?;

@@ -1,4 +1,6 @@
-//! RenameObject (S3 API, "RenameObject"): there for directory buckets, here for every bucket that keeps no versions.
+//! RenameObject (S3 API, "RenameObject").
+//!
+//! Amazon S3 supports renames only in directory buckets. O3 supports them in every unversioned bucket.
 
 use ozone_client::proto::om::v1 as om;
 use ozone_iam::Action;
@@ -15,21 +17,24 @@ use crate::response::Response;
 const SOURCE: &str = "x-amz-rename-source";
 
 impl<B: Backend> Gateway<B> {
-    /// Gives an object another key in its bucket, in one step. What is under that key already is replaced.
+    /// Atomically renames an object within its bucket. Replaces any existing object at the destination key.
     pub(super) async fn rename_object(&self, request: Request) -> S3Result<Response> {
         let place = self.place(&request)?;
         let headers = &request.headers;
         let source = CopySource::read(headers, SOURCE)?;
         if source.bucket != place.bucket || !source.version.is_empty() {
-            return Err(S3Error::new(S3Code::InvalidRequest, "an object keeps its bucket, and has no versions"));
+            return Err(S3Error::new(
+                S3Code::InvalidRequest,
+                "the rename source must be in the same bucket and must not specify a version",
+            ));
         }
         if place.key.ends_with(b"/") || source.key.ends_with(b"/") {
-            return Err(S3Error::new(S3Code::InvalidRequest, "a key that ends in `/` cannot be renamed, nor given"));
+            return Err(S3Error::new(S3Code::InvalidRequest, "cannot rename from or to a key that ends in `/`"));
         }
         let condition = |name: &str| required_text(headers, &format!("{SOURCE}-{name}"));
         let if_from = write_conditions(condition("if-match")?, condition("if-none-match")?)
             .map_err(|_| S3Error::not_implemented(format_args!("the header {SOURCE}-if-none-match")))?;
-        // Who renames an object reads it under one key and writes it under another, and the first is gone.
+        // A rename effectively reads and deletes the source, so it needs both permissions in addition to the write.
         let mut from = self.place_beside(&request, &place.bucket, source.key.clone());
         self.seek(&request, Action::GetObject, &mut from, om::LookupKey::default()).await?;
         let bucket = self.bucket(&request, &place.bucket).await?;

@@ -1,5 +1,8 @@
-//! Settings of buckets: how requests have them at hand, how operations read and write them, and what is answered for those that this server does
-//! not have. Clients ask for these on the way to something else; each gets what S3 answers where nothing was set.
+//! Bucket settings: their decoded form, helpers to read and write them, and responses for settings that O3 does not
+//! support.
+//!
+//! Clients often query unsupported settings as a step of another task, so they get the response that S3 returns for an
+//! unset setting.
 
 use bytes::Bytes;
 use ozone_client::proto::om::v1::{self as om, SettingKind};
@@ -15,30 +18,30 @@ use crate::response::Response;
 use crate::route::Op;
 use crate::xml::document;
 
-/// What is set for a bucket, as requests use it. A kind that is read by its own operations alone has no field.
+/// The decoded bucket settings that requests need. A setting that only its own GET and PUT operations use has no field.
 #[derive(Debug, Default)]
 pub(crate) struct Settings {
-    /// Another one after each change.
+    /// Changes whenever any setting changes.
     pub revision: u64,
-    /// Which pages may use it.
+    /// The CORS rules.
     pub cors: Option<om::Cors>,
-    /// When its objects expire.
+    /// The lifecycle rules.
     pub lifecycle: Option<om::Lifecycle>,
-    /// How browsers see it.
+    /// The static website configuration.
     pub website: Option<om::Website>,
-    /// Where the log of its requests goes.
+    /// The access log configuration.
     pub logging: Option<om::Logging>,
-    /// How objects are encrypted whose writers do not say.
+    /// The default encryption, for writes that specify none.
     pub encryption: Option<om::DefaultEncryption>,
-    /// Who may do what with it.
+    /// The policy, ACL, public access block and ownership controls.
     pub access: Access,
 }
 
 impl Settings {
-    /// Reads what the OM keeps.
+    /// Decodes the settings that the OM stores.
     ///
     /// # Errors
-    /// A document that cannot be ours: passed over, it would let in whom it keeps out.
+    /// Fails if a setting cannot be decoded, because ignoring it could grant access that it denies.
     pub fn read(bucket: &str, revision: u64, all: &[om::Setting]) -> Result<Self, Error> {
         let mut settings = Self { revision, ..Self::default() };
         for setting in all {
@@ -53,7 +56,7 @@ impl Settings {
                 SettingKind::Acl => settings.access.set_acl(&decode(document)?),
                 SettingKind::PublicAccessBlock => settings.access.set_block(&decode(document)?),
                 SettingKind::OwnershipControls => settings.access.set_ownership(&decode(document)?),
-                // Only their own operations read them.
+                // The other settings are read only by their own operations.
                 _ => {}
             }
         }
@@ -62,11 +65,11 @@ impl Settings {
 }
 
 fn decode<M: Message + Default>(document: Bytes) -> Result<M, Error> {
-    M::decode(document).map_err(|error| Error::internal(format!("a setting of a bucket does not decode: {error}")))
+    M::decode(document).map_err(|error| Error::internal(format!("failed to decode a bucket setting: {error}")))
 }
 
 impl<B: Backend> Gateway<B> {
-    /// A setting as it is now; `None` where nothing is set.
+    /// Fetches a setting from the OM, bypassing the cache. Returns `None` if it is not set.
     pub(super) async fn setting<M: Message + Default>(
         &self,
         request: &Request,
@@ -87,13 +90,13 @@ impl<B: Backend> Gateway<B> {
         self.change_setting(request, kind, Some(setting.encode_to_vec().into())).await
     }
 
-    /// Takes a setting away.
+    /// Removes a setting.
     pub(super) async fn delete_setting(&self, request: Request, kind: SettingKind) -> S3Result<Response> {
         self.change_setting(&request, kind, None).await?;
         Ok(Response::no_content())
     }
 
-    /// Changes a setting, whatever it is.
+    /// Stores the encoded setting `document`, or removes the setting if `document` is `None`.
     pub(super) async fn change_setting(
         &self,
         request: &Request,
@@ -102,13 +105,13 @@ impl<B: Backend> Gateway<B> {
     ) -> S3Result<()> {
         let put = om::PutSetting { address: Some(request.bucket_address()?), kind: kind as i32, document };
         let outcome = self.client.put_setting(&self.ctx(request), put).await;
-        // Perhaps it is changed even where no answer came.
+        // Invalidate the cache even on an error, because the change may have been applied and only the response lost.
         self.buckets.forget(request.volume(), request.bucket()?.as_str());
         outcome?;
         Ok(())
     }
 
-    /// A setting that this server does not have.
+    /// Responds to a GET of a setting that O3 does not support as if the setting were unset.
     pub(super) async fn bucket_setting(&self, request: Request) -> S3Result<Response> {
         let info = om::InfoBucket { address: Some(request.bucket_address()?) };
         self.client.info_bucket(&self.ctx(&request), info).await?;

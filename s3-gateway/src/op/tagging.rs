@@ -1,4 +1,5 @@
-//! Tags of objects and buckets (S3 API, "PutObjectTagging", "PutBucketTagging" and their GETs and DELETEs).
+//! Object and bucket tags (S3 API, "PutObjectTagging", "PutBucketTagging" and the corresponding GET and DELETE
+//! operations).
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -14,32 +15,32 @@ use crate::gateway::Gateway;
 use crate::response::Response;
 use crate::xml::{Element, document, parse};
 
-/// LIMIT: bytes of a document with 50 tags, whatever is escaped in it.
+/// LIMIT: maximum size of a tagging document in bytes, enough for 50 fully escaped tags.
 const TAGGING_MAX: usize = 256 << 10;
 
-/// Reads a document of at most so many tags.
+/// Parses a tagging document that contains at most `max_tags` tags.
 ///
 /// # Errors
-/// `MalformedXML`, `InvalidTag`.
+/// `MalformedXML` or `InvalidTag`.
 pub(super) fn read(bytes: &[u8], most: usize) -> S3Result<HashMap<String, String>> {
     let root = parse(bytes, "Tagging")?;
     let mut sets = root.all("TagSet");
     let (Some(set), None) = (sets.next(), sets.next()) else {
-        return Err(S3Error::new(S3Code::MalformedXML, "one element `TagSet` is needed in `Tagging`"));
+        return Err(S3Error::new(S3Code::MalformedXML, "Tagging must contain exactly one TagSet"));
     };
     read_set(set, most)
 }
 
-/// Reads the tags in an element.
+/// Parses the `Tag` children of an element.
 ///
 /// # Errors
-/// As [`read`].
+/// Same as [`parse_tagging`].
 pub(super) fn read_set(set: &Element<'_>, most: usize) -> S3Result<HashMap<String, String>> {
     let mut tags = HashMap::new();
     for tag in set.all("Tag") {
         let (name, value) = (tag.require("Key")?, tag.require("Value")?);
         if tags.insert(name.to_owned(), value.to_owned()).is_some() {
-            return Err(S3Error::new(S3Code::InvalidTag, format!("tag `{name}` is there twice")));
+            return Err(S3Error::new(S3Code::InvalidTag, format!("duplicate tag key `{name}`")));
         }
     }
     tag::check(tags.iter().map(|(name, value)| (name.as_str(), value.as_str())), most)?;
@@ -61,7 +62,7 @@ fn write(tags: HashMap<String, String>) -> Response {
 }
 
 impl<B: Backend> Gateway<B> {
-    /// An object's tags.
+    /// Returns an object's tags.
     pub(super) async fn get_object_tagging(&self, request: Request) -> S3Result<Response> {
         let info = self.stat(&request).await?;
         let mut response = write(info.meta.unwrap_or_default().tags);
@@ -78,7 +79,7 @@ impl<B: Backend> Gateway<B> {
         self.tag_object(&request, tags, Response::ok()).await
     }
 
-    /// Takes an object's tags away.
+    /// Removes an object's tags.
     pub(super) async fn delete_object_tagging(&self, request: Request) -> S3Result<Response> {
         self.tag_object(&request, HashMap::new(), Response::no_content()).await
     }
@@ -97,7 +98,7 @@ impl<B: Backend> Gateway<B> {
         Ok(done)
     }
 
-    /// A bucket's tags.
+    /// Returns a bucket's tags.
     pub(super) async fn get_bucket_tagging(&self, request: Request) -> S3Result<Response> {
         let info = om::InfoBucket { address: Some(request.bucket_address()?) };
         let bucket = self.client.info_bucket(&self.ctx(&request), info).await?;
@@ -110,7 +111,7 @@ impl<B: Backend> Gateway<B> {
         self.tag_bucket(&request, read(&bytes, BUCKET_TAGS_MAX)?).await
     }
 
-    /// Takes a bucket's tags away.
+    /// Removes a bucket's tags.
     pub(super) async fn delete_bucket_tagging(&self, request: Request) -> S3Result<Response> {
         self.tag_bucket(&request, HashMap::new()).await
     }

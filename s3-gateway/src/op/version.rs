@@ -1,4 +1,5 @@
-//! Versions of objects (S3 API, "PutBucketVersioning", "GetBucketVersioning", "ListObjectVersions"), and what other operations say of them.
+//! Object versioning (S3 API, "PutBucketVersioning", "GetBucketVersioning", "ListObjectVersions"), and the version
+//! handling that other operations share.
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use ozone_client::proto::om::v1 as om;
@@ -17,22 +18,22 @@ static VERSION_ID: HeaderName = HeaderName::from_static("x-amz-version-id");
 static SOURCE_VERSION_ID: HeaderName = HeaderName::from_static("x-amz-copy-source-version-id");
 pub(super) static DELETE_MARKER: HeaderName = HeaderName::from_static("x-amz-delete-marker");
 
-/// LIMIT: bytes of a document that sets versioning.
+/// LIMIT: maximum size of a versioning configuration in bytes.
 const VERSIONING_MAX: usize = 4 << 10;
 
-/// A version's id as the OM is asked for it.
+/// Validates a version ID and returns it as a string.
 ///
 /// # Errors
-/// `InvalidArgument` where it is none.
+/// `InvalidArgument` if the ID is empty or not UTF-8.
 pub(super) fn version_id(value: &[u8]) -> S3Result<&str> {
     let text = std::str::from_utf8(value).ok().filter(|text| !text.is_empty());
-    text.ok_or_else(|| S3Error::invalid_argument("versionId", value, "the version id is none"))
+    text.ok_or_else(|| S3Error::invalid_argument("versionId", value, "the version ID is empty or not valid UTF-8"))
 }
 
-/// The version that a query names; empty = the latest.
+/// Returns the `versionId` query parameter, or an empty string for the latest version.
 ///
 /// # Errors
-/// As [`version_id`].
+/// Same as [`version_id`].
 pub(super) fn version_of(query: &Query) -> S3Result<&str> {
     query.bytes("versionId").map_or(Ok(""), version_id)
 }
@@ -43,27 +44,27 @@ fn put(out: &mut HeaderMap, name: &HeaderName, version: &str) {
     }
 }
 
-/// Tells an object's version, where its bucket has or had versioning.
+/// Sets `x-amz-version-id` if the object's bucket has or had versioning enabled.
 pub(super) fn put_version(out: &mut HeaderMap, version: &str) {
     put(out, &VERSION_ID, version);
 }
 
-/// Tells the version that a write made, where it has an id of its own: `null` is not told.
+/// Sets `x-amz-version-id` for the version that a write created, unless the ID is `null`.
 pub(super) fn put_new_version(out: &mut HeaderMap, version: &str) {
     if version != "null" {
         put_version(out, version);
     }
 }
 
-/// Tells the version that a copy was made of.
+/// Sets `x-amz-copy-source-version-id` to the version that was copied.
 pub(super) fn put_source_version(out: &mut HeaderMap, version: &str) {
     put(out, &SOURCE_VERSION_ID, version);
 }
 
-/// Refuses a delete marker, of which there is nothing to read.
+/// Fails if the lookup found a delete marker, which has no data to read.
 ///
 /// # Errors
-/// `NoSuchKey` where it is the latest version, `MethodNotAllowed` where the client named it.
+/// `NoSuchKey` if the marker is the latest version, and `MethodNotAllowed` if the client requested it by version ID.
 pub(super) fn refuse_marker(found: om::KeyFound, named: &str) -> S3Result<om::KeyFound> {
     let Some(info) = found.info.as_ref().filter(|info| info.delete_marker) else { return Ok(found) };
     let error = if named.is_empty() {
@@ -82,10 +83,10 @@ pub(super) fn refuse_marker(found: om::KeyFound, named: &str) -> S3Result<om::Ke
 }
 
 impl<B: Backend> Gateway<B> {
-    /// An object, or the version of it that the query names, without its bytes, for whoever may do what is asked with it.
+    /// Authorizes the request's action, and returns the metadata of the object or of the version in the query.
     ///
     /// # Errors
-    /// Those of [`Gateway::seek`] and of [`refuse_marker`].
+    /// The errors of [`Gateway::lookup_authorized`] and [`reject_delete_marker`].
     pub(super) async fn stat(&self, request: &Request) -> S3Result<om::KeyInfo> {
         let (mut place, version) = (self.place(request)?, version_of(&request.query)?);
         let lookup = om::LookupKey { version: version.to_owned(), markers: true, ..Default::default() };
@@ -93,7 +94,7 @@ impl<B: Backend> Gateway<B> {
         Ok(found.info.unwrap_or_default())
     }
 
-    /// Whether a bucket keeps versions.
+    /// Returns a bucket's versioning state.
     pub(super) async fn get_bucket_versioning(&self, request: Request) -> S3Result<Response> {
         let info = om::InfoBucket { address: Some(request.bucket_address()?) };
         let bucket = self.client.info_bucket(&self.ctx(&request), info).await?;
@@ -104,12 +105,12 @@ impl<B: Backend> Gateway<B> {
         })))
     }
 
-    /// Has a bucket keep versions, or no more.
+    /// Enables or suspends versioning of a bucket.
     pub(super) async fn put_bucket_versioning(&self, mut request: Request) -> S3Result<Response> {
         let (bytes, _reservation) = self.document(&mut request, VERSIONING_MAX).await?;
         let root = parse(&bytes, "VersioningConfiguration")?;
         if root.get("MfaDelete")?.is_some_and(|mfa| mfa.trim() != "Disabled") {
-            return Err(S3Error::not_implemented("deletion of versions with a second factor"));
+            return Err(S3Error::not_implemented("MFA delete"));
         }
         let versioning = match root.get("Status")?.map(str::trim) {
             Some("Enabled") => om::Versioning::Enabled,
@@ -128,14 +129,14 @@ impl<B: Backend> Gateway<B> {
         Ok(Response::ok())
     }
 
-    /// A page of versions and delete markers.
+    /// Lists a page of object versions and delete markers.
     pub(super) async fn list_object_versions(&self, request: Request) -> S3Result<Response> {
         let query = &request.query;
         let text = |name| query.text(name).map(Option::unwrap_or_default);
         let (prefix, delimiter, key_marker) = (text("prefix")?, text("delimiter")?, text("key-marker")?);
         let version_marker = text("version-id-marker")?;
         if !version_marker.is_empty() && key_marker.is_empty() {
-            let message = "a version-id-marker needs a key-marker";
+            let message = "version-id-marker requires key-marker";
             return Err(S3Error::invalid_argument("version-id-marker", version_marker.as_bytes(), message));
         }
         let (limit, url) = (page::limit(query, "max-keys")?, page::url_encoded(query)?);

@@ -1,4 +1,5 @@
-//! Buckets as websites (S3 API, "PutBucketWebsite" and its GET and DELETE; S3 User Guide, "Website endpoints", "Configuring a redirect").
+//! Static website hosting (S3 API, "PutBucketWebsite", "GetBucketWebsite", "DeleteBucketWebsite"; S3 User Guide,
+//! "Website endpoints", "Configuring a redirect").
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -20,9 +21,9 @@ use crate::response::Response;
 use crate::route::{Op, Query, Target, percent_encode};
 use crate::xml::{Element, Writer, document, parse};
 
-/// LIMIT: bytes of a configuration: S3's 50 rules, each with names of keys.
+/// LIMIT: maximum size of a website configuration in bytes, enough for S3's 50 rules and their key names.
 const CONFIGURATION_MAX: usize = 256 << 10;
-/// LIMIT: rules of a bucket (S3).
+/// LIMIT: maximum number of routing rules per bucket, as in S3.
 const RULES_MAX: usize = 50;
 const ROOT: &str = "WebsiteConfiguration";
 
@@ -37,16 +38,16 @@ fn invalid<T>(message: impl Into<Cow<'static, str>>) -> S3Result<T> {
 fn protocol(element: &Element<'_>) -> S3Result<String> {
     match element.get("Protocol")?.unwrap_or_default() {
         known @ ("" | "http" | "https") => Ok(known.to_owned()),
-        _ => invalid("a Protocol is http or https"),
+        _ => invalid("Protocol must be http or https"),
     }
 }
 
 fn host(element: &Element<'_>) -> S3Result<String> {
     let host = element.get("HostName")?.unwrap_or_default();
-    // It goes into a header.
+    // Restrict the characters, because the host name becomes part of a `Location` header.
     match host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.:[]_/~%".contains(&byte)) {
         true => Ok(host.to_owned()),
-        false => invalid("a HostName has letters, digits, dots and hyphens"),
+        false => invalid("HostName contains invalid characters"),
     }
 }
 
@@ -60,7 +61,7 @@ fn read(bytes: &[u8]) -> S3Result<om::Website> {
         }
         let redirect = Redirect { host: host(all)?, protocol: protocol(all)?, ..Redirect::default() };
         if redirect.host.is_empty() {
-            return invalid("a HostName is needed in RedirectAllRequestsTo");
+            return invalid("RedirectAllRequestsTo must contain a HostName");
         }
         return Ok(om::Website { all: Some(redirect), ..om::Website::default() });
     }
@@ -70,7 +71,7 @@ fn read(bytes: &[u8]) -> S3Result<om::Website> {
     index.only(&["Suffix"])?;
     let index = index.require("Suffix")?.to_owned();
     if index.is_empty() || index.contains('/') {
-        return invalid("the IndexDocument Suffix is not well formed: it is not empty, and has no slash");
+        return invalid("the IndexDocument Suffix is not well formed: it must not be empty or contain a slash");
     }
     let error = match root.child("ErrorDocument")? {
         None => String::new(),
@@ -87,7 +88,7 @@ fn read(bytes: &[u8]) -> S3Result<om::Website> {
         }
     };
     if rules.len() > RULES_MAX {
-        return invalid(format!("{} routing rules provided; {RULES_MAX} are the most", rules.len()));
+        return invalid(format!("{} routing rules exceed the maximum of {RULES_MAX}", rules.len()));
     }
     Ok(om::Website { index, error, all: None, rules })
 }
@@ -107,7 +108,7 @@ fn read_rule(rule: &Element<'_>) -> S3Result<Rule> {
             return invalid("the provided HTTP error code is not valid: valid codes are 4XX or 5XX");
         }
     }
-    let Some(to) = rule.child("Redirect")? else { return malformed("a RoutingRule has a Redirect") };
+    let Some(to) = rule.child("Redirect")? else { return malformed("a RoutingRule must contain a Redirect") };
     to.only(&["HostName", "Protocol", "HttpRedirectCode", "ReplaceKeyPrefixWith", "ReplaceKeyWith"])?;
     if to.count() == 0 {
         return invalid("a Redirect cannot be empty");
@@ -183,13 +184,13 @@ fn write(website: &om::Website) -> Response {
 }
 
 impl<B: Backend> Gateway<B> {
-    /// How a bucket is shown.
+    /// Returns a bucket's website configuration.
     pub(super) async fn get_bucket_website(&self, request: Request) -> S3Result<Response> {
         let website: Option<om::Website> = self.setting(&request, SettingKind::Website).await?;
         website.map(|website| write(&website)).ok_or_else(|| S3Code::NoSuchWebsiteConfiguration.into())
     }
 
-    /// Changes that.
+    /// Replaces a bucket's website configuration.
     pub(super) async fn put_bucket_website(&self, mut request: Request) -> S3Result<Response> {
         let (bytes, _reservation) = self.document(&mut request, CONFIGURATION_MAX).await?;
         self.put_setting(&request, SettingKind::Website, &read(&bytes)?).await?;
@@ -197,7 +198,8 @@ impl<B: Backend> Gateway<B> {
     }
 }
 
-/// Where a page is to be looked for instead, by the first rule that fits. `error` is the status that would be answered; `None`: nobody looked yet.
+/// Applies the first routing rule that matches, and returns the redirect's status, destination and key. `error` is the
+/// error status of the object's lookup, or `None` before the lookup.
 fn redirect(website: &om::Website, key: &str, error: Option<StatusCode>) -> Option<(StatusCode, Redirect, String)> {
     let error = error.map_or(0, |status| u32::from(status.as_u16()));
     let fits = |rule: &&Rule| key.starts_with(&*rule.prefix) && rule.error == error;
@@ -213,41 +215,42 @@ fn redirect(website: &om::Website, key: &str, error: Option<StatusCode>) -> Opti
     Some((code.unwrap_or(StatusCode::MOVED_PERMANENTLY), to, key))
 }
 
-/// An answer that sends a browser elsewhere.
+/// Builds a redirect response.
 fn send_to(code: StatusCode, to: &Redirect, key: &str, asked: &Asked<'_>) -> S3Result<Response> {
     let host = if to.host.is_empty() { asked.host } else { &to.host };
     let protocol = if to.protocol.is_empty() { asked.scheme } else { &to.protocol };
     let mut path = Vec::new();
     percent_encode(key.as_bytes(), true, &mut path);
     let path = String::from_utf8_lossy(&path);
-    // `//name/…` would lead to another host.
+    // A browser would interpret the relative URL `//name/…` as a different host.
     let stays = to.host.is_empty() && to.protocol.is_empty() && !path.starts_with('/');
     let url = if stays { format!("/{path}") } else { format!("{protocol}://{host}/{path}") };
     Response::new(code).text(header::LOCATION, &url)
 }
 
-/// The answer in place of a page whose object says that it is elsewhere.
+/// Returns a redirect if the object has `x-amz-website-redirect-location` set.
 fn moved(page: &Response) -> Option<Response> {
     let location = page.headers.get(REDIRECT)?.clone();
     Some(Response::new(StatusCode::MOVED_PERMANENTLY).header(header::LOCATION, location))
 }
 
-/// What a browser asks for.
+/// A browser's request to a website endpoint.
 pub(crate) struct Asked<'a> {
-    /// How it came: `http` or `https`.
+    /// The connection's URL scheme: `http` or `https`.
     pub scheme: &'a str,
-    /// As the browser calls the site.
+    /// The host name that the browser used.
     pub host: &'a str,
-    /// The path without the slash that begins it, decoded.
+    /// The decoded path, without its leading slash.
     pub path: &'a str,
-    /// Only whether it is there.
+    /// Whether the request is a HEAD, whose response has no body.
     pub is_head: bool,
 }
 
-/// Shows a page of a site, or what is to be shown in its place. `fetch` answers an object as whoever asks may see it.
+/// Serves a page of a website, or the redirect, index document or error document that replaces it. `fetch` reads an
+/// object with the visitor's permissions.
 ///
 /// # Errors
-/// What the server itself is at fault for: a browser is to try again.
+/// Server errors (5xx). The error document does not replace them, so that the browser can retry.
 pub(crate) async fn show<F>(site: &om::Website, asked: &Asked<'_>, fetch: impl Fn(String) -> F) -> S3Result<Response>
 where
     F: Future<Output = S3Result<Response>>,
@@ -281,7 +284,7 @@ where
     Ok(explain(&error, asked.is_head))
 }
 
-/// Answers a browser that looks at a bucket's site. It signs nothing, and sees what everybody may see.
+/// Handles a request to a bucket's website endpoint. The request is anonymous, so it can read only public objects.
 pub(crate) async fn browse<B: Backend>(
     gateway: &Arc<Gateway<B>>,
     id: &Arc<str>,
@@ -295,7 +298,7 @@ pub(crate) async fn browse<B: Backend>(
     let (bucket, host) = site;
     let shown = async {
         if !is_head && *method != Method::GET {
-            return Err(S3Error::new(S3Code::MethodNotAllowed, "a website can be read"));
+            return Err(S3Error::new(S3Code::MethodNotAllowed, "a website endpoint supports only GET and HEAD"));
         }
         let target = Target::parse(path, Some(bucket))?;
         let (Target::Bucket(name) | Target::Object(name, _)) = &target else { return Err(S3Code::NoSuchBucket.into()) };
@@ -312,7 +315,7 @@ pub(crate) async fn browse<B: Backend>(
             let (query, nothing) = (Query::default(), HeaderMap::new());
             let head = Head { method, path: &path, query: &query, headers: &nothing, host_bucket: Some(bucket) };
             let passed = gateway.gate.pass(head, gateway.env.clock.now_ms()).await?;
-            // Of the browser's headers only those count that ask for less than the whole, and those that policies ask for.
+            // Forward only the range and cache validation headers, and the headers that policy conditions can test.
             let asks = [header::RANGE, header::IF_RANGE, header::IF_NONE_MATCH, header::IF_MODIFIED_SINCE];
             let asks = asks.into_iter().chain([header::REFERER, header::USER_AGENT]);
             let asks = asks.filter_map(|name| Some((name.clone(), headers.get(name)?.clone())));
@@ -339,7 +342,7 @@ pub(crate) async fn browse<B: Backend>(
     })
 }
 
-/// An error as a page for people.
+/// Renders an error as an HTML page.
 pub(crate) fn explain(error: &S3Error, is_head: bool) -> Response {
     let status = error.code.status();
     let html = HeaderValue::from_static("text/html; charset=utf-8");

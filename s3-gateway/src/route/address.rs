@@ -1,7 +1,8 @@
-//! Which bucket and key a request is about, from its path and host.
+//! Extracts a request's bucket and key from its path and host.
 //!
-//! Path style is `/bucket/key`, virtual-host style `Host: bucket.domain` with `/key`. A key is everything after the one slash that
-//! begins it, decoded once and never normalised: `a//b`, `a/../b` and `a/` are keys.
+//! A path-style request uses `/bucket/key`. A virtual-hosted request uses `Host: bucket.domain` and `/key`. The key is
+//! everything after the slash that precedes it. It is decoded once and never normalized, so `a//b`, `a/../b` and `a/`
+//! are all distinct keys.
 
 use bytes::Bytes;
 use ozone_common::limits::KEY_LENGTH_MAX;
@@ -11,22 +12,22 @@ use super::query::{is_plain, percent_decode};
 use super::table::Scope;
 use crate::error::{S3Code, S3Error, S3Result};
 
-/// What a request is about.
+/// The resource that a request addresses.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Target {
-    /// All buckets.
+    /// The service as a whole, as in ListBuckets.
     Service,
     /// One bucket.
     Bucket(BucketName),
-    /// One key of it.
+    /// One key in a bucket.
     Object(BucketName, KeyName),
 }
 
 impl Target {
-    /// Reads the path, and the bucket that the host names.
+    /// Parses a request path. `host_bucket` is the bucket from the `Host` header of a virtual-hosted request.
     ///
     /// # Errors
-    /// `InvalidURI`, `InvalidBucketName`, `KeyTooLongError`.
+    /// `InvalidURI`, `InvalidBucketName` or `KeyTooLongError`.
     pub fn parse(path: &str, host_bucket: Option<&str>) -> S3Result<Self> {
         let path =
             path.strip_prefix('/').ok_or_else(|| S3Error::new(S3Code::InvalidURI, "the path must begin with `/`"))?;
@@ -53,7 +54,7 @@ impl Target {
         Ok(Self::Object(bucket, key_name(key)?))
     }
 
-    /// The bucket, where it is about one.
+    /// Returns the bucket, or `None` if the target is the service.
     pub fn bucket(&self) -> Option<&BucketName> {
         match self {
             Self::Service => None,
@@ -61,7 +62,7 @@ impl Target {
         }
     }
 
-    /// Which kind of target it is.
+    /// Returns the kind of the target.
     pub fn scope(&self) -> Scope {
         match self {
             Self::Service => Scope::Service,
@@ -71,13 +72,15 @@ impl Target {
     }
 }
 
-/// Names are UTF-8, as S3 asks for: documents could not tell other keys apart.
+/// Percent-decodes a name. As in S3, the result must be UTF-8, because XML responses cannot represent other keys
+/// unambiguously.
 fn decode_text(text: &str) -> S3Result<String> {
     String::from_utf8(percent_decode(text.as_bytes(), false)?)
-        .map_err(|_| S3Error::new(S3Code::InvalidURI, "the path is not UTF-8 once it is decoded"))
+        .map_err(|_| S3Error::new(S3Code::InvalidURI, "the decoded path is not valid UTF-8"))
 }
 
-/// The bucket that the host names, where it is below one of the domains of virtual hosts, which are in lower case.
+/// Returns the bucket of a virtual-hosted request if `host` is a subdomain of one of `domains`, which must be
+/// lowercase.
 pub(crate) fn bucket_of_host(host: &[u8], domains: &[String]) -> Option<String> {
     if domains.is_empty() {
         return None;
@@ -92,7 +95,7 @@ pub(crate) fn bucket_of_host(host: &[u8], domains: &[String]) -> Option<String> 
     (!bucket.is_empty()).then(|| bucket.to_owned())
 }
 
-/// A key, as long as S3 allows.
+/// Validates a key. Fails with `KeyTooLongError` if it exceeds S3's maximum length.
 pub fn key_name(key: Bytes) -> S3Result<KeyName> {
     if key.len() > KEY_LENGTH_MAX {
         return Err(S3Error::from(S3Code::KeyTooLongError)

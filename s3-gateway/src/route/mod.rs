@@ -1,4 +1,4 @@
-//! From path, host, query and method to the operation that is asked for.
+//! Request routing: maps a request's method, host, path and query to an S3 operation.
 
 mod address;
 mod header;
@@ -12,11 +12,12 @@ pub(crate) use query::{Query, is_plain, percent_decode, percent_encode};
 pub(crate) use table::every_request;
 pub(crate) use table::{Op, find};
 
-/// docs/reference/s3-compatibility.md has this table behind `<!-- mark -->`; `OZONE_KEEP=1` writes it there.
+/// Checks that docs/reference/s3-compatibility.md contains `table` after the comment `<!-- marker -->`. With
+/// `OZONE_KEEP=1`, writes the table there instead.
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "the file is the repository's")]
+#[expect(clippy::disallowed_methods, reason = "this test reads and updates a file in the repository")]
 fn check_documented(mark: &str, table: &str) {
-    // Tests that write the file take turns.
+    // Serializes the tests that access the file.
     static FILE: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
     let _turn = FILE.lock();
     let begin = format!("<!-- {mark} -->\n");
@@ -29,7 +30,7 @@ fn check_documented(mark: &str, table: &str) {
     } else {
         assert!(
             there == table,
-            "docs/reference/s3-compatibility.md is behind the router: run this test with OZONE_KEEP=1"
+            "docs/reference/s3-compatibility.md is out of date: run this test with OZONE_KEEP=1 to update it"
         );
     }
 }

@@ -1,17 +1,17 @@
-//! Percent-encoding, and the query of a request.
+//! Percent-encoding and query string parsing.
 //!
-//! Decoding is exact: a key is the bytes that stand between the slashes, whatever they are. `+` is itself in paths; in queries it is
-//! a blank, as in forms.
+//! Decoding is exact: a key is the decoded bytes of the path, with no normalization. `+` is a literal plus sign in a
+//! path, and a space in a query, as in HTML forms.
 
 use crate::error::{S3Code, S3Error, S3Result};
 
-// LIMIT: parameters of a query; S3's operations have at most a dozen, besides those of a signature.
+// LIMIT: maximum number of query parameters. S3 operations have at most a dozen, plus the signature parameters.
 const PARAMETERS_MAX: usize = 128;
 
-/// Decodes `%XX`. Borrows nothing, since most callers keep the bytes.
+/// Decodes `%XX` escapes. Always returns an owned buffer, because most callers keep the bytes.
 ///
 /// # Errors
-/// `InvalidURI` where `%` is not followed by two hexadecimal digits.
+/// `InvalidURI` if a `%` is not followed by two hexadecimal digits.
 pub(crate) fn percent_decode(text: &[u8], plus_is_blank: bool) -> S3Result<Vec<u8>> {
     let mut decoded = Vec::with_capacity(text.len());
     let mut rest = text;
@@ -37,7 +37,8 @@ const fn unreserved(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~')
 }
 
-/// Encodes as signatures and `encoding-type=url` do: everything but letters, digits, `-._~`, and `/` where it is kept.
+/// Percent-encodes `bytes` as signatures and `encoding-type=url` require. Leaves only letters, digits and `-._~`
+/// unencoded, and `/` if `keep_slash` is true.
 pub(crate) fn percent_encode(bytes: &[u8], keep_slash: bool, out: &mut Vec<u8>) {
     const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
     for &byte in bytes {
@@ -49,7 +50,7 @@ pub(crate) fn percent_encode(bytes: &[u8], keep_slash: bool, out: &mut Vec<u8>) 
     }
 }
 
-/// Whether encoding would change nothing.
+/// Returns true if percent-encoding with `keep_slash` would leave `bytes` unchanged.
 pub(crate) fn is_plain(bytes: &[u8]) -> bool {
     bytes.iter().all(|byte| unreserved(*byte) || *byte == b'/')
 }
@@ -60,24 +61,24 @@ struct Parameter {
     value: Vec<u8>,
 }
 
-/// The parameters of a request, decoded, in order.
+/// A request's decoded query parameters, in their original order.
 #[derive(Debug, Default)]
 pub(crate) struct Query {
     parameters: Vec<Parameter>,
 }
 
 impl Query {
-    /// Takes a query apart.
+    /// Parses a query string.
     ///
     /// # Errors
-    /// `InvalidURI` where it is wrongly encoded or has too many parameters.
+    /// `InvalidURI` if the query is incorrectly encoded or has too many parameters.
     pub fn parse(raw: &str) -> S3Result<Self> {
         let mut parameters = Vec::new();
         for piece in raw.as_bytes().split(|byte| *byte == b'&').filter(|piece| !piece.is_empty()) {
             if parameters.len() == PARAMETERS_MAX {
                 return Err(S3Error::new(
                     S3Code::InvalidURI,
-                    format!("a query has at most {PARAMETERS_MAX} parameters"),
+                    format!("the query exceeds the maximum of {PARAMETERS_MAX} parameters"),
                 ));
             }
             let (name, value) = match piece.iter().position(|byte| *byte == b'=') {
@@ -89,33 +90,35 @@ impl Query {
         Ok(Self { parameters })
     }
 
-    /// The value of a parameter, the first where there are several; empty where it has none. `None` where it is absent.
+    /// Returns the value of the first parameter called `name`, or `None` if there is none. A parameter without `=` has
+    /// an empty value.
     pub fn bytes(&self, name: &str) -> Option<&[u8]> {
         let found = self.parameters.iter().find(|parameter| parameter.name == name.as_bytes());
         found.map(|parameter| parameter.value.as_slice())
     }
 
-    /// Whether a parameter is there, with or without a value.
+    /// Returns true if the parameter is present, with or without a value.
     pub fn has(&self, name: &str) -> bool {
         self.bytes(name).is_some()
     }
 
-    /// The value as text.
+    /// Returns a parameter's value as a string.
     ///
     /// # Errors
-    /// `InvalidArgument` where it is not UTF-8.
+    /// `InvalidArgument` if the value is not UTF-8.
     pub fn text(&self, name: &str) -> S3Result<Option<&str>> {
         let Some(value) = self.bytes(name) else { return Ok(None) };
         match std::str::from_utf8(value) {
             Ok(text) => Ok(Some(text)),
-            Err(_) => Err(S3Error::invalid_argument(name, value, format!("{name} is not UTF-8"))),
+            Err(_) => Err(S3Error::invalid_argument(name, value, format!("{name} is not valid UTF-8"))),
         }
     }
 
-    /// The value as a number from 0 to 2³¹ - 1, which is what S3 takes; `None` where it is absent or empty.
+    /// Returns a parameter's value as an integer from 0 to 2³¹ - 1, the range that S3 accepts. Returns `None` if the
+    /// parameter is absent or empty.
     ///
     /// # Errors
-    /// `InvalidArgument` where it is anything else.
+    /// `InvalidArgument` for any other value.
     pub fn number(&self, name: &str) -> S3Result<Option<u32>> {
         match self.bytes(name) {
             None | Some(b"") => Ok(None),
@@ -124,28 +127,25 @@ impl Query {
                 let number =
                     digits.and_then(|digits| digits.parse::<u32>().ok()).filter(|number| *number <= i32::MAX as u32);
                 let error = || {
-                    S3Error::invalid_argument(
-                        name,
-                        value,
-                        format!("{name} must be a whole number from 0 to {}", i32::MAX),
-                    )
+                    S3Error::invalid_argument(name, value, format!("{name} must be an integer from 0 to {}", i32::MAX))
                 };
                 number.map(Some).ok_or_else(error)
             }
         }
     }
 
-    /// The names of all parameters, in order.
+    /// Returns the names of all parameters, in order.
     pub fn names(&self) -> impl Iterator<Item = &[u8]> {
         self.parameters.iter().map(|parameter| parameter.name.as_slice())
     }
 
-    /// Names and values, in order.
+    /// Returns the names and values of all parameters, in order.
     pub fn pairs(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         self.parameters.iter().map(|parameter| (parameter.name.as_slice(), parameter.value.as_slice()))
     }
 
-    /// The form that is signed: encoded, sorted, without `X-Amz-Signature` (S3 API Reference, "Signature calculations").
+    /// Writes the canonical query string for signing: encoded, sorted and without `X-Amz-Signature` (S3 API Reference,
+    /// "Signature calculations").
     pub fn write_canonical(&self, out: &mut Vec<u8>) {
         let mut encoded: Vec<(Vec<u8>, Vec<u8>)> = self
             .parameters

@@ -1,8 +1,10 @@
-//! The table of S3's operations: verb × scope × sub-resource. What stands in it as [`Answer::Unserved`], and what does not stand in it,
-//! is answered 501 by name; nothing is ever taken for another operation.
+//! The table of S3 operations, indexed by verb, scope and sub-resource. A request that matches a [`Route::Unsupported`]
+//! row, or no row, gets a 501 response that names the operation. It is never mistaken for another operation.
 //!
-//! Source: S3 API Reference, "Actions", October 2025. Every row lists the parameters its operation takes: one that it does not take
-//! may be a sub-resource younger than this table, and `DELETE /bucket?something-new` must not delete the bucket.
+//! Each row lists the query parameters that its operation accepts. Any other parameter is rejected, because it may be a
+//! sub-resource that is newer than this table: `DELETE /bucket?something-new` must not delete the bucket.
+//!
+//! Source: S3 API Reference, "Actions", October 2025.
 
 use http::Method;
 
@@ -12,15 +14,15 @@ use crate::error::{S3Code, S3Error, S3Result};
 
 macro_rules! operations {
     ($($op:ident)*) => {
-        /// The operations that are served.
+        /// The supported S3 operations.
         #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
         pub(crate) enum Op {
             $(#[doc = concat!("`", stringify!($op), "`.")] $op,)*
         }
         impl Op {
-            /// Every one of them.
+            /// All supported operations.
             pub const ALL: &'static [Op] = &[$(Self::$op),*];
-            /// As S3 names it.
+            /// Returns the operation's name in the S3 API.
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$op => stringify!($op),)* }
             }
@@ -49,13 +51,14 @@ operations! {
 }
 
 impl Op {
-    /// Whether it changes anything: the audit trail keeps that it was refused.
+    /// Returns true if the operation modifies state. The audit log records rejected attempts of such operations.
     pub fn changes(self) -> bool {
         let is_own = |row: &Row| matches!(row.answer, Answer::Served(op, _) if op == self);
         TABLE.iter().any(|row| is_own(row) && !matches!(row.verb, Verb::Get | Verb::Head))
     }
 
-    /// Whether `x-amz-checksum-*` is about the body that comes with it; elsewhere it is about an object.
+    /// Returns true if `x-amz-checksum-*` headers describe the request body. For other operations they describe an
+    /// object.
     pub const fn checks_body(self) -> bool {
         matches!(
             self,
@@ -83,10 +86,10 @@ impl Op {
     }
 }
 
-/// What a request is about.
+/// The kind of resource that a request addresses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Scope {
-    /// All buckets.
+    /// The service as a whole, as in ListBuckets.
     Service,
     /// One bucket.
     Bucket,
@@ -112,9 +115,9 @@ enum Answer {
 struct Row {
     verb: Verb,
     scope: Scope,
-    /// The parameter that selects the operation; empty = none.
+    /// The query parameter that selects the operation, or empty if there is none.
     sub: &'static str,
-    /// The header `x-amz-copy-source` selects it.
+    /// Whether the `x-amz-copy-source` header selects the operation.
     copy: bool,
     answer: Answer,
 }
@@ -152,7 +155,7 @@ const TABLE: &[Row] = {
         served(Put, Bucket, "", Op::CreateBucket, &[]),
         served(Head, Bucket, "", Op::HeadBucket, &[]),
         served(Delete, Bucket, "", Op::DeleteBucket, &[]),
-        // The last three are what a form's redirect adds to the URL that it leads to.
+        // The last three parameters are the ones that a PostObject redirect appends to its URL.
         served(Get, Bucket, "", Op::ListObjects, &["delimiter", "encoding-type", "marker", "max-keys", "prefix", "bucket", "key", "etag"]),
         served(Get, Bucket, "list-type", Op::ListObjectsV2, &["delimiter", "encoding-type", "max-keys", "prefix", "continuation-token", "fetch-owner", "start-after"]),
         served(Get, Bucket, "versions", Op::ListObjectVersions, &["delimiter", "encoding-type", "key-marker", "max-keys", "prefix", "version-id-marker"]),
@@ -257,11 +260,11 @@ const TABLE: &[Row] = {
     ]
 };
 
-/// Finds the operation that a request asks for.
+/// Returns the operation that a request invokes.
 ///
 /// # Errors
-/// `NotImplemented` with its name, or with what was asked for where S3 has no such operation either; `InvalidArgument` where two
-/// sub-resources are named.
+/// `NotImplemented`, with the operation's name or, if the table has no such operation, a description of the request.
+/// `InvalidArgument` if the query has two different sub-resources.
 pub(crate) fn find(method: &Method, scope: Scope, query: &Query, has_copy_source: bool) -> S3Result<Op> {
     let verb = match *method {
         Method::GET => Verb::Get,
@@ -272,7 +275,7 @@ pub(crate) fn find(method: &Method, scope: Scope, query: &Query, has_copy_source
         _ => return Err(S3Error::not_implemented(format_args!("the method {}", clip(method.as_str().as_bytes())))),
     };
     let sub = sub_resource(query)?;
-    // A copy source means something to PUT of an object only.
+    // A copy source is relevant only to a PUT of an object or part.
     let copy = has_copy_source && verb == Verb::Put && scope == Scope::Object && matches!(sub, "" | "uploadId");
     let row = TABLE.iter().find(|row| row.verb == verb && row.scope == scope && row.sub == sub && row.copy == copy);
     match row.map(|row| row.answer) {
@@ -302,7 +305,7 @@ pub(crate) fn find(method: &Method, scope: Scope, query: &Query, has_copy_source
     }
 }
 
-/// The one sub-resource that a query names, of whatever verb and scope.
+/// Returns the query's sub-resource, regardless of verb and scope, or an empty string if it has none.
 fn sub_resource(query: &Query) -> S3Result<&'static str> {
     let mut found = "";
     for name in query.names() {
@@ -316,7 +319,8 @@ fn sub_resource(query: &Query) -> S3Result<&'static str> {
     Ok(found)
 }
 
-/// Parameters of the signature, of SDKs (`x-id`), and those that S3 keeps free for users' logs (`x-*`).
+/// Returns true for parameters that every operation accepts: signature parameters, the SDKs' `x-id`, and other `x-*`
+/// parameters, which S3 reserves for users' access logs.
 fn is_for_others(name: &[u8]) -> bool {
     matches!(name, [b'x' | b'X', b'-', ..]) || is_own_parameter(name)
 }
@@ -329,7 +333,8 @@ fn clip(name: &[u8]) -> String {
 const VERBS: [(&str, Verb); 5] =
     [("GET", Verb::Get), ("HEAD", Verb::Head), ("PUT", Verb::Put), ("POST", Verb::Post), ("DELETE", Verb::Delete)];
 
-/// A request for each row, about `/bucket/k`: method, target, and whether it names the source of a copy.
+/// Returns a request for each row of the table, addressed to `/bucket/k` or its parents: the method, the request
+/// target, and whether the request has a copy source.
 #[cfg(test)]
 pub(crate) fn every_request() -> impl Iterator<Item = (&'static str, String, bool)> {
     TABLE.iter().map(|row| {
@@ -356,7 +361,7 @@ mod tests {
             .map_err(|error| (error.code, error.message.into_owned()))
     }
 
-    /// Every verb with every sub-resource that S3 has, wherever it has it, on every scope.
+    /// Tries every combination of verb, known sub-resource and scope.
     #[test]
     fn every_verb_and_sub_resource_is_known_or_told_by_name() {
         let subs: BTreeSet<&str> = TABLE.iter().map(|row| row.sub).collect();
@@ -388,12 +393,12 @@ mod tests {
                 }
             }
         }
-        assert_eq!(served.len(), Op::ALL.len(), "every operation can be reached");
+        assert_eq!(served.len(), Op::ALL.len(), "every operation must be reachable");
     }
 
     #[test]
     fn the_documentation_lists_every_operation() {
-        let mut table = "| request | operation | parameters |\n| --- | --- | --- |".to_owned();
+        let mut table = "| Request | Operation | Parameters |\n| --- | --- | --- |".to_owned();
         for Row { verb, scope, sub, copy, answer } in TABLE {
             let verb = VERBS.iter().find(|(_, other)| other == verb).unwrap().0;
             let path = match scope {

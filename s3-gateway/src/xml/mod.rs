@@ -1,4 +1,5 @@
-//! S3's documents: written straight into text, read into a small tree that borrows from the body.
+//! S3's XML documents. The writer emits text directly, and the parser builds a small tree that borrows from the request
+//! body.
 
 mod read;
 mod write;

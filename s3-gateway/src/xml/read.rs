@@ -1,7 +1,8 @@
-//! Reading documents from outside: a tree of elements and text, bounded in size, depth and count.
+//! Parses untrusted XML into a tree of elements and text, with limits on size, depth and element count.
 //!
-//! There are no entities but the five predefined ones and character references; a document type is refused, so nothing expands.
-//! Namespaces and attributes are passed over: S3 takes documents with and without its namespace.
+//! Only the five predefined entities and character references are supported. A document type declaration is rejected,
+//! which rules out entity expansion. Namespaces and attributes are ignored, because S3 accepts documents with or
+//! without its namespace.
 
 use std::borrow::Cow;
 
@@ -10,12 +11,12 @@ use quick_xml::events::{BytesStart, Event};
 
 use crate::error::{S3Code, S3Error, S3Result};
 
-// LIMIT: elements inside each other; S3's deepest document that we read has 3.
+// LIMIT: maximum nesting depth of elements. The S3 documents that the gateway parses are much shallower.
 const DEPTH_MAX: usize = 16;
-// LIMIT: elements of a document: 10,000 parts with up to eight elements each are the most that is asked for.
+// LIMIT: maximum number of elements in a document. The largest valid one has 10,000 parts of up to eight elements each.
 const ELEMENTS_MAX: usize = 100_000;
 
-/// An element with its text and the elements in it.
+/// An XML element with its text and child elements.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Element<'a> {
     name: &'a str,
@@ -23,16 +24,16 @@ pub(crate) struct Element<'a> {
     children: Vec<Element<'a>>,
 }
 
-/// Reads a whole document, whose root must be `root`.
+/// Parses a complete document whose root element must be named `root`.
 ///
 /// # Errors
-/// `MalformedXML` where it is not well-formed, not UTF-8, of another root, or beyond a limit.
+/// `MalformedXML` if the document is not well-formed, is not UTF-8, has a different root, or exceeds a limit.
 pub(crate) fn parse<'a>(bytes: &'a [u8], root: &str) -> S3Result<Element<'a>> {
-    let text = std::str::from_utf8(bytes).map_err(|_| malformed("the document is not UTF-8"))?;
+    let text = std::str::from_utf8(bytes).map_err(|_| malformed("the document is not valid UTF-8"))?;
     let element = read(text.strip_prefix('\u{feff}').unwrap_or(text))?;
     match element.name == root {
         true => Ok(element),
-        false => Err(malformed(format!("the root element is `{}`; `{root}` is needed", clip(element.name)))),
+        false => Err(malformed(format!("expected the root element `{root}`, found `{}`", clip(element.name)))),
     }
 }
 
@@ -46,12 +47,12 @@ fn read(text: &str) -> S3Result<Element<'_>> {
             reader.read_event().map_err(|error| malformed(format!("the document is not well-formed: {error}")))?;
         match event {
             Event::Start(_) | Event::Empty(_) if root.is_some() => {
-                return Err(malformed("there are two root elements"));
+                return Err(malformed("the document has more than one root element"));
             }
             Event::Start(start) => {
                 count += 1;
                 if open.len() == DEPTH_MAX || count > ELEMENTS_MAX {
-                    return Err(malformed("the document has too many elements"));
+                    return Err(malformed("the document has too many elements or is nested too deeply"));
                 }
                 open.push(begin(text, &start)?);
             }
@@ -64,7 +65,7 @@ fn read(text: &str) -> S3Result<Element<'_>> {
             }
             Event::End(_) => match open.pop() {
                 Some(element) => close(element, &mut open, &mut root),
-                None => return Err(malformed("an element ends that did not begin")),
+                None => return Err(malformed("an end tag has no matching start tag")),
             },
             Event::Text(piece) => add(piece.xml10_content(), &mut open)?,
             Event::CData(piece) => add(piece.xml10_content(), &mut open)?,
@@ -75,18 +76,18 @@ fn read(text: &str) -> S3Result<Element<'_>> {
                     Err(_) => None,
                 };
                 let Some(character) = resolved else {
-                    return Err(malformed(format!("the entity `{}` is not known", clip(&reference))));
+                    return Err(malformed(format!("the entity `{}` is not defined", clip(&reference))));
                 };
                 add(Cow::Owned(character.to_string()), &mut open)?;
             }
-            Event::DocType(_) => return Err(malformed("a document type is not allowed")),
+            Event::DocType(_) => return Err(malformed("a document type declaration is not allowed")),
             Event::Comment(_) | Event::Decl(_) | Event::PI(_) => {}
             Event::Eof => break,
         }
     }
     match root {
         Some(root) if open.is_empty() => Ok(root),
-        _ => Err(malformed("the document ends too early")),
+        _ => Err(malformed("the document is incomplete")),
     }
 }
 
@@ -94,10 +95,13 @@ fn begin<'a>(text: &'a str, start: &BytesStart<'_>) -> S3Result<Element<'a>> {
     if start.attributes().any(|attribute| attribute.is_err()) {
         return Err(malformed("an attribute is not well-formed"));
     }
-    // The reader lends the name for as long as its event lives; the text that it stands in lives longer.
+    // The name from the reader lives only as long as its event. Borrow the same bytes from the input text, which lives
+    // longer.
     let name = start.local_name().into_inner();
     let at = (name.as_ptr() as usize).wrapping_sub(text.as_ptr() as usize);
-    let name = text.get(at..at.wrapping_add(name.len())).ok_or_else(|| malformed("a name is not in the document"))?;
+    let name = text
+        .get(at..at.wrapping_add(name.len()))
+        .ok_or_else(|| malformed("failed to locate an element name in the input"))?;
     Ok(Element { name, ..Element::default() })
 }
 
@@ -113,7 +117,7 @@ fn add<'a>(piece: Cow<'a, str>, open: &mut [Element<'a>]) -> S3Result<()> {
         Some(element) if element.text.is_empty() => element.text = piece,
         Some(element) => element.text.to_mut().push_str(&piece),
         None if piece.trim().is_empty() => {}
-        None => return Err(malformed("there is text outside of the root element")),
+        None => return Err(malformed("the document has text outside the root element")),
     }
     Ok(())
 }
@@ -129,7 +133,7 @@ fn predefined(name: &str) -> Option<char> {
     }
 }
 
-/// `MalformedXML` with what is wrong.
+/// Returns a `MalformedXML` error with the given message.
 fn malformed(message: impl Into<Cow<'static, str>>) -> S3Error {
     S3Error::new(S3Code::MalformedXML, message)
 }
@@ -139,98 +143,103 @@ fn clip(text: &str) -> String {
 }
 
 impl<'a> Element<'a> {
-    /// Its name, without a namespace's prefix.
+    /// Returns the element's name, without a namespace prefix.
     #[cfg(test)]
     pub fn name(&self) -> &'a str {
         self.name
     }
 
-    /// Its text, as it stands.
+    /// Returns the element's text, untrimmed.
     #[cfg(test)]
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// The elements in it.
+    /// Returns the child elements.
     #[cfg(test)]
     pub fn children(&self) -> &[Element<'a>] {
         &self.children
     }
 
-    /// Lets pass what holds elements of these names alone: what a setting says beyond what we know of must not be passed over.
+    /// Checks that every child has one of the given names, so that unknown parts of a configuration are not silently
+    /// ignored.
     ///
     /// # Errors
-    /// `MalformedXML` where it holds another.
+    /// `MalformedXML` if a child has any other name.
     pub fn only(&self, names: &[&str]) -> S3Result<()> {
         match self.children.iter().find(|child| !names.contains(&child.name)) {
             None => Ok(()),
-            Some(other) => Err(malformed(format!("`{}` is not expected in `{}`", clip(other.name), clip(self.name)))),
+            Some(other) => {
+                Err(malformed(format!("unexpected element `{}` in `{}`", clip(other.name), clip(self.name))))
+            }
         }
     }
 
-    /// The elements of one name in it, in order.
+    /// Returns all children called `name`, in order.
     pub fn all<'s>(&'s self, name: &'s str) -> impl Iterator<Item = &'s Element<'a>> {
         self.children.iter().filter(move |child| child.name == name)
     }
 
-    /// The text of the only element of this name in it; `None` where there is none.
+    /// Returns the text of the only child called `name`, or `None` if there is no such child.
     ///
     /// # Errors
-    /// `MalformedXML` where there are several, or where it holds elements.
+    /// `MalformedXML` if there are several such children, or if the child contains elements.
     pub fn get<'s>(&'s self, name: &str) -> S3Result<Option<&'s str>> {
         let mut found = self.children.iter().filter(|child| child.name == name);
         match (found.next(), found.next()) {
             (None, _) => Ok(None),
             (Some(only), None) if only.children.is_empty() => Ok(Some(&only.text)),
-            _ => Err(malformed(format!("one element `{name}` with text is needed in `{}`", clip(self.name)))),
+            _ => Err(malformed(format!("expected a single text element `{name}` in `{}`", clip(self.name)))),
         }
     }
 
-    /// How many elements are in it.
+    /// Returns the number of children.
     pub fn count(&self) -> usize {
         self.children.len()
     }
 
-    /// The only element of this name in it, with what it holds.
+    /// Returns the only child called `name`, or `None` if there is no such child.
     ///
     /// # Errors
-    /// `MalformedXML` where there are several.
+    /// `MalformedXML` if there are several such children.
     pub fn child(&self, name: &str) -> S3Result<Option<&Element<'a>>> {
         let mut found = self.children.iter().filter(|child| child.name == name);
         match (found.next(), found.next()) {
             (only, None) => Ok(only),
-            _ => Err(malformed(format!("one element `{name}` is expected in `{}`", clip(self.name)))),
+            _ => Err(malformed(format!("expected at most one element `{name}` in `{}`", clip(self.name)))),
         }
     }
 
-    /// The texts of all elements of this name in it.
+    /// Returns the text of each child called `name`.
     ///
     /// # Errors
-    /// `MalformedXML` where one holds elements.
+    /// `MalformedXML` if one of these children contains elements.
     pub fn texts(&self, name: &str) -> S3Result<Vec<String>> {
         let texts = self.children.iter().filter(|child| child.name == name).map(|child| match child.children[..] {
             [] => Ok(child.text.clone().into_owned()),
-            _ => Err(malformed(format!("`{name}` holds elements; text is needed"))),
+            _ => Err(malformed(format!("`{name}` must contain text, not elements"))),
         });
         texts.collect()
     }
 
-    /// As [`Element::get`], as a number.
+    /// Like [`Element::get`], but parses the text as a number.
     ///
     /// # Errors
-    /// `MalformedXML` where it is none.
+    /// `MalformedXML` if the text is not a number in the range of `N`.
     pub fn number<N: std::str::FromStr>(&self, name: &str) -> S3Result<Option<N>> {
-        let number =
-            |text: &str| text.trim().parse().map_err(|_| malformed(format!("`{name}` is not a number that it can be")));
+        let number = |text: &str| {
+            text.trim().parse().map_err(|_| malformed(format!("`{name}` is not a number or is out of range")))
+        };
         self.get(name)?.map(number).transpose()
     }
 
-    /// As [`Element::get`], where the element must be there.
+    /// Like [`Element::get`], but the child must exist.
     ///
     /// # Errors
-    /// `MalformedXML` where it is not.
+    /// `MalformedXML` if the child is missing.
     pub fn require<'s>(&'s self, name: &str) -> S3Result<&'s str> {
-        self.get(name)?.ok_or_else(|| malformed(format!("`{}` has no element `{name}`", clip(self.name))))
+        self.get(name)?
+            .ok_or_else(|| malformed(format!("`{}` is missing the required element `{name}`", clip(self.name))))
     }
 }
 

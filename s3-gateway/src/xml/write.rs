@@ -1,10 +1,10 @@
-//! Writing documents. Elements are closed by construction; text is escaped.
+//! Writes XML documents. The API guarantees that elements are closed, and escapes text.
 
 use std::fmt::{self, Write as _};
 
 use bytes::Bytes;
 
-/// What every document begins with.
+/// The XML declaration at the start of every document.
 pub(crate) const DECLARATION: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";
 const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 
@@ -13,17 +13,17 @@ pub(crate) struct Writer {
     text: String,
 }
 
-/// A document of S3's namespace whose root element is `root`, filled by `fill`.
+/// Builds a document in the S3 namespace. `fill` writes the contents of the root element `root`.
 pub(crate) fn document(root: &'static str, fill: impl FnOnce(&mut Writer)) -> Bytes {
     write(root, Some(NAMESPACE), fill)
 }
 
-/// The same of another namespace.
+/// Like [`document`], but in the given namespace.
 pub(crate) fn document_of(namespace: &str, root: &'static str, fill: impl FnOnce(&mut Writer)) -> Bytes {
     write(root, Some(namespace), fill)
 }
 
-/// A document without a namespace: errors have none.
+/// Like [`document`], but without a namespace, as in S3's error responses.
 pub(crate) fn plain_document(root: &'static str, fill: impl FnOnce(&mut Writer)) -> Bytes {
     write(root, None, fill)
 }
@@ -57,51 +57,52 @@ impl Writer {
         self.raw(&["</", name, ">"]);
     }
 
-    /// An element with elements in it.
+    /// Writes an element whose children `fill` writes.
     pub fn element(&mut self, name: &'static str, fill: impl FnOnce(&mut Self)) {
         self.open(name);
         fill(self);
         self.close(name);
     }
 
-    /// Makes room for so many bytes more, where there will be many.
+    /// Reserves buffer capacity for `bytes` more bytes, to avoid reallocations in a large document.
     pub fn reserve(&mut self, bytes: usize) {
         self.text.reserve(bytes);
     }
 
-    /// The text of the element that is being filled.
+    /// Writes text into the current element.
     pub fn content(&mut self, text: &str) {
         self.escape(text);
     }
 
-    /// An element that holds text.
+    /// Writes an element that contains text.
     pub fn text(&mut self, name: &'static str, text: &str) {
         self.open(name);
         self.escape(text);
         self.close(name);
     }
 
-    /// An element that holds bytes which should be UTF-8; where they are not, U+FFFD stands for what cannot be told.
+    /// Writes an element that contains `bytes` as text. Invalid UTF-8 is replaced with U+FFFD.
     pub fn bytes(&mut self, name: &'static str, bytes: &[u8]) {
         self.text(name, &String::from_utf8_lossy(bytes));
     }
 
-    /// An element that holds a number, a truth value, or anything else whose text needs no escape.
+    /// Writes an element that contains a number, a boolean or another value that needs no escaping.
     pub fn value(&mut self, name: &'static str, value: impl fmt::Display) {
         self.open(name);
         write!(self.text, "{value}").expect("writing to a String does not fail");
         self.close(name);
     }
 
-    /// An element with an attribute `xsi:type`, as grantees in ACLs have.
+    /// Writes an element with an `xsi:type` attribute, as used for ACL grantees.
     pub fn typed(&mut self, name: &'static str, kind: &'static str, fill: impl FnOnce(&mut Self)) {
         self.raw(&["<", name, " xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\" xsi:type=\"", kind, "\">"]);
         fill(self);
         self.close(name);
     }
 
-    /// Control characters become references: XML 1.0 has no way to hold most of them, and a reader that stops is better than one
-    /// that sees another name. Clients that have such keys ask for `encoding-type=url`.
+    /// Appends escaped text. Control characters become character references, although XML 1.0 does not allow most of
+    /// them, because a parse error is better than a client that sees a different key. Clients with such keys use
+    /// `encoding-type=url`.
     fn escape(&mut self, text: &str) {
         let mut rest = text;
         while let Some(at) = rest.bytes().position(needs_escape) {
