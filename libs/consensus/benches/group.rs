@@ -1,9 +1,10 @@
-//! What a change costs in a group of one, on RocksDB and the disk that holds the temporary folder: changes per second, latency, CPU.
+//! Measures the throughput, latency and CPU cost of commands in a single-member group, on RocksDB and the disk of the
+//! working directory.
 //!
-//! `cargo bench -p ozone-consensus` (argument: seconds per row). Each change reads a row and writes one of 200 bytes under a name of its
-//! own, as a call with a kept answer.
+//! Run it with `cargo bench -p ozone-consensus`. The optional argument is the number of seconds per result row. Each
+//! command reads a row and writes 200 bytes under a unique key, and its response is stored in the retry cache.
 
-#![allow(missing_docs, reason = "a program")]
+#![allow(missing_docs, reason = "a benchmark has no public API")]
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -58,7 +59,7 @@ async fn measure(group: &Group<PutRow>, callers: usize, length: Duration) {
                     let key = Bytes::from(format!("bucket/caller-{caller:04}/key-{sequence:010}"));
                     let call = Call { client, sequence, lowest_unanswered: sequence };
                     let asked = Instant::now();
-                    group.propose(Some(call), key).await.expect("the group takes it");
+                    group.propose(Some(call), key).await.expect("the proposal should commit");
                     latencies.push(asked.elapsed());
                 }
                 latencies
@@ -67,7 +68,7 @@ async fn measure(group: &Group<PutRow>, callers: usize, length: Duration) {
         .collect();
     let mut latencies = Vec::new();
     for task in tasks {
-        latencies.extend(task.await.expect("a caller ends"));
+        latencies.extend(task.await.expect("the caller task should not panic"));
     }
     let (elapsed, used) = (started.elapsed(), cpu() - before);
     let count = latencies.len();
@@ -84,18 +85,19 @@ async fn measure(group: &Group<PutRow>, callers: usize, length: Duration) {
     );
 }
 
-/// A synced write of as many bytes as an idle change appends, over zeros: the least a change can take.
+/// Returns the median time in microseconds to write and sync one small frame over preallocated zeros. This is the lower
+/// bound for the latency of a command.
 fn sync_alone(folder: &std::path::Path) -> u128 {
     use std::io::IoSlice;
     let disk = Env::system().disk;
-    let file = disk.open(&folder.join("sync"), true).expect("a file");
-    file.write_all_at(&mut [IoSlice::new(&vec![0; 1 << 20])], 0).expect("zeros");
-    file.sync_data().expect("a sync");
+    let file = disk.open(&folder.join("sync"), true).expect("failed to create the file");
+    file.write_all_at(&mut [IoSlice::new(&vec![0; 1 << 20])], 0).expect("failed to write zeros");
+    file.sync_data().expect("failed to sync the file");
     let mut took: Vec<Duration> = (0..1000u64)
         .map(|at| {
             let started = Instant::now();
-            file.write_all_at(&mut [IoSlice::new(&[7; 400])], at * 400).expect("a write");
-            file.sync_data().expect("a sync");
+            file.write_all_at(&mut [IoSlice::new(&[7; 400])], at * 400).expect("failed to write the file");
+            file.sync_data().expect("failed to sync the file");
             started.elapsed()
         })
         .collect();
@@ -106,7 +108,7 @@ fn sync_alone(folder: &std::path::Path) -> u128 {
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() {
     let seconds = std::env::args().filter_map(|argument| argument.parse().ok()).next().unwrap_or(5);
-    let folder = tempfile::tempdir_in(".").expect("a folder");
+    let folder = tempfile::tempdir_in(".").expect("failed to create a temporary directory");
     println!("write of 400 bytes and fdatasync alone: {} µs (median)", sync_alone(folder.path()));
     let hints = Arc::new(AtomicU64::new(0));
     let config = GroupConfig {
@@ -125,7 +127,8 @@ async fn main() {
     };
     let stopped = CancellationToken::new();
     let (store, alone) = (Arc::new(RocksOptions::default()), Arc::new(Alone));
-    let group = Group::open(config, &Env::system(), store, alone, PutRow, on_hint, stopped).expect("the group opens");
+    let group =
+        Group::open(config, &Env::system(), store, alone, PutRow, on_hint, stopped).expect("failed to open the group");
     println!(
         "{:>8} {:>10} {:>8} {:>8} {:>8} {:>12} {:>10}",
         "callers", "changes/s", "p50 µs", "p95 µs", "p99 µs", "CPU µs each", "per entry"
@@ -133,5 +136,5 @@ async fn main() {
     for callers in [1, 16, 128] {
         measure(&group, callers, Duration::from_secs(seconds)).await;
     }
-    group.close().await.expect("it closes");
+    group.close().await.expect("failed to close the group");
 }

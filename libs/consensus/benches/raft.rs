@@ -1,8 +1,9 @@
-//! What the protocol itself costs, without disk and network: nanoseconds of CPU of all members together per entry, and per read barrier.
+//! Measures the CPU cost of the Raft core without disk or network, in nanoseconds per entry and per read barrier,
+//! summed over all members.
 //!
 //! `cargo bench -p ozone-consensus --bench raft`
 
-#![allow(missing_docs, reason = "a program")]
+#![allow(missing_docs, reason = "a benchmark has no public API")]
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -15,13 +16,13 @@ use ozone_consensus::core::{
 
 const ENTRIES: u64 = 200_000;
 
-/// Everything is taken from memory before it leaves it.
+/// A log that is never read, because the benchmark consumes every entry while it is still cached.
 struct NoLog;
 
 impl ReadLog for NoLog {
     type Error = Infallible;
     fn read(&self, from: Index, to: Index, _: usize) -> Result<Vec<Entry>, Infallible> {
-        panic!("entries {from} to {to} left memory");
+        panic!("entries {from} to {to} should still be cached");
     }
 }
 
@@ -34,11 +35,11 @@ struct Group {
 
 impl Group {
     fn new(count: u64) -> Self {
-        let beginning = Membership::new((1..=count).map(MemberId), []).expect("a few voters are a group");
+        let beginning = Membership::new((1..=count).map(MemberId), []).expect("the membership should be valid");
         let member = |id| {
             let mark = SnapshotMark::beginning(beginning.clone());
             let restored = Restored::new(HardState::default(), mark, Index::ZERO, EntryId::ZERO);
-            Raft::new(Config::of(MemberId(id), id), restored, Duration::ZERO).expect("an empty state is whole")
+            Raft::new(Config::of(MemberId(id), id), restored, Duration::ZERO).expect("an empty state should be valid")
         };
         let mut group =
             Self { members: (1..=count).map(member).collect(), under_way: VecDeque::new(), applied: 0, reads: 0 };
@@ -76,14 +77,14 @@ impl Group {
     }
 }
 
-/// CPU of this thread: other work on the machine does not count.
+/// Returns the CPU time of this thread, which excludes other work on the machine.
 fn cpu() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
 fn main() {
-    println!("| members | per turn | ns per entry | ns per read barrier |\n| --- | --- | --- | --- |");
+    println!("| members | batch size | ns per entry | ns per read barrier |\n| --- | --- | --- | --- |");
     for members in [1, 3, 5] {
         for turn in [1, 16] {
             let mut group = Group::new(members);
@@ -91,7 +92,7 @@ fn main() {
             let started = cpu();
             for _ in 0..ENTRIES / turn {
                 for _ in 0..turn {
-                    group.members[0].propose(data.clone()).expect("it leads, and everything before is committed");
+                    group.members[0].propose(data.clone()).expect("the leader should accept the proposal");
                 }
                 group.settle();
             }
@@ -99,7 +100,7 @@ fn main() {
             let started = cpu();
             for _ in 0..ENTRIES / turn {
                 for _ in 0..turn {
-                    group.members[0].read_barrier().expect("it leads, and no other read waits");
+                    group.members[0].read_barrier().expect("the leader should accept the read barrier");
                 }
                 group.settle();
             }
@@ -107,9 +108,9 @@ fn main() {
             assert_eq!(
                 group.applied,
                 members * (ENTRIES + 1),
-                "every member applied every entry and the leader's first"
+                "every member should apply every entry and the leader's no-op"
             );
-            assert_eq!(group.reads, ENTRIES, "every barrier was granted");
+            assert_eq!(group.reads, ENTRIES, "every read barrier should be granted");
             println!("| {members} | {turn} | {per_entry} | {per_read} |");
         }
     }

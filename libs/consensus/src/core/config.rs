@@ -1,59 +1,57 @@
-//! Settings of one member. All bounds of the core are here.
+//! The configuration of one member, including the resource limits of the Raft core.
 
 use std::time::Duration;
 
 use super::id::MemberId;
 
-/// Settings of one member; see [`Config::of`] for the usual ones.
+/// The configuration of one member. [`Config::new`] provides the defaults.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Which member this is.
+    /// This member's ID.
     pub id: MemberId,
-    /// A follower that hears from no leader for between one and two of these starts an election; a leader that hears from no
-    /// quorum for one of these steps down. The same on all members.
+    /// A follower starts an election after one to two times this duration without contact from a leader. A leader steps
+    /// down after this duration without contact from a quorum. Must be the same on all members.
     pub election_timeout: Duration,
-    /// How often a leader shows that it lives. At most a third of `election_timeout`.
+    /// The interval between a leader's heartbeats. Must be at most a third of `election_timeout`.
     pub heartbeat_interval: Duration,
-    /// LIMIT: bytes of entries in one message to a follower; a single larger entry travels alone.
+    /// LIMIT: Maximum bytes of entries in one append message. A larger entry is sent in a message of its own.
     pub append_bytes_max: usize,
-    /// LIMIT: messages with entries under way to one follower.
-    /// At least 1.
+    /// LIMIT: Maximum number of unacknowledged append messages per follower. Must be at least 1.
     pub inflight_appends_max: usize,
-    /// LIMIT: bytes proposed and not yet committed; beyond it proposals are refused until some are. A single larger one is taken alone.
-    /// At least 1.
+    /// LIMIT: Maximum bytes of uncommitted proposals, above which further proposals are rejected. A larger proposal is
+    /// accepted if no other is pending. Must be at least 1.
     pub uncommitted_bytes_max: usize,
-    /// LIMIT: bytes of entries kept in memory besides those that are not yet persisted.
-    /// May be 0.
+    /// LIMIT: Maximum bytes of entries cached in memory. Entries that are not yet persisted are always kept. May be 0.
     pub cache_bytes_max: usize,
-    /// LIMIT: read barriers waiting; beyond it they are refused.
-    /// At least 1.
+    /// LIMIT: Maximum number of pending read barriers, above which further barriers are rejected. Must be at least 1.
     pub reads_max: usize,
-    /// Whether a leader grants reads without asking a quorum while it has a lease. The same on all members.
+    /// Whether a leader that holds a lease serves reads without contacting a quorum. Must be the same on all members.
     pub leases: bool,
-    /// Draws the election timeouts. Different on each member and start, or two may go on colliding.
+    /// The seed for randomized election timeouts. Must differ between members and between starts, or two members may
+    /// split the vote repeatedly.
     pub seed: u64,
 }
 
-/// What settings are refused for.
+/// An invalid [`Config`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// A follower must not lose patience for one lost message.
+    /// The heartbeat interval is zero, or so long that one lost heartbeat could trigger an election.
     #[error(
         "heartbeat interval {heartbeat:?} must be above zero and at most a third of the election timeout {election:?}"
     )]
     Heartbeat {
-        /// As given.
+        /// The configured heartbeat interval.
         heartbeat: Duration,
-        /// As given.
+        /// The configured election timeout.
         election: Duration,
     },
-    /// Nothing could ever be done.
+    /// The named limit is zero, which would prevent all progress.
     #[error("`{0}` must be at least 1")]
     Zero(&'static str),
 }
 
 impl Config {
-    /// The usual settings for members on one network.
+    /// Returns the default configuration, which suits members on a local network.
     pub fn of(id: MemberId, seed: u64) -> Self {
         Self {
             id,
@@ -69,10 +67,10 @@ impl Config {
         }
     }
 
-    /// Whether a member can work with them.
+    /// Validates the configuration.
     ///
     /// # Errors
-    /// Names the setting that is wrong and what would be right.
+    /// Returns an error that names the invalid setting and its allowed range.
     pub fn validate(&self) -> Result<(), ConfigError> {
         if self.heartbeat_interval.is_zero() || self.heartbeat_interval * 3 > self.election_timeout {
             return Err(ConfigError::Heartbeat { heartbeat: self.heartbeat_interval, election: self.election_timeout });

@@ -1,9 +1,12 @@
-//! Elections: who asks, who votes, who wins.
+//! Leader election with pre-vote.
 //!
-//! A member that hears from no leader first asks who *would* vote for it (pre-vote). Only with a quorum of such answers does it raise the term,
-//! so a member that was cut off for a while, or lags, comes back without unseating anybody. A member that hears from a leader
-//! answers no to both questions, unless the leader itself asked for the election (transfer). The other half of that bargain is the leader's:
-//! it steps down when it hears from no quorum (`leader.rs`).
+//! A member whose election timer expires first asks the voters whether they *would* vote for it (pre-vote). The member
+//! increments its term only after a quorum agrees, so a member that was partitioned or lags behind can rejoin without
+//! deposing the leader.
+//!
+//! A member that is in contact with a leader grants neither pre-votes nor votes, unless the leader requested the
+//! election (leadership transfer). In return, a leader steps down when it loses contact with a quorum (see
+//! `leader.rs`).
 
 use std::collections::BTreeMap;
 
@@ -13,14 +16,16 @@ use super::message::Body;
 use super::state::{Candidate, Follower, Stage, State};
 
 impl Raft {
-    /// Draws when to lose patience next: between one and two election timeouts from now.
+    /// Sets the election deadline to a random time between one and two election timeouts from now.
     pub(super) fn put_off_election(&mut self) {
         let timeout = self.config.election_timeout;
         let extra = timeout.mul_f64((self.draw() >> 11) as f64 / (1u64 << 53) as f64);
         self.election_due = self.now + timeout + extra;
     }
 
-    /// Whether a leader is known to live, or may be, as far as a member that just started can tell: it does, or is this member, which would step down if it heard from no quorum.
+    /// Returns whether this member must assume that a leader is alive. That is the case if it recently heard from a
+    /// leader, if it has just restarted and may have forgotten such contact, or if it is the leader itself, which would
+    /// have stepped down without a quorum.
     pub(super) fn hears_leader(&self) -> bool {
         if self.now < self.votes_from {
             return true;
@@ -32,12 +37,12 @@ impl Raft {
         }
     }
 
-    /// Nobody leads: asks who would vote for this member. A sole voter need not ask.
+    /// Handles an election timeout by starting a pre-vote. A sole voter skips the pre-vote.
     pub(super) fn seek_election(&mut self) {
         if let State::Candidate(Candidate { stage: Stage::Vote { own_vote_in }, .. }) = &self.state
             && *own_vote_in > self.output_durable
         {
-            // The disk is slower than the timeout: another term would only begin its wait anew.
+            // Persisting the vote takes longer than the election timeout. A new term would only restart that wait.
             return self.put_off_election();
         }
         if self.members.latest().1.is_sole_voter(self.config.id) {
@@ -56,14 +61,14 @@ impl Raft {
         }
     }
 
-    /// Begins a new term and asks for votes in it.
+    /// Starts a new term and requests votes for it.
     pub(super) fn campaign(&mut self, transfer: bool) {
         self.skip_unknown_terms();
         let term = self.hard.term.next();
         self.follow(term, None);
         self.hard.vote = Some(self.config.id);
-        // Its own vote counts, and others hear of the election, only once the vote cannot be forgotten: a candidate that came back
-        // without it could vote for somebody else in the same term.
+        // The candidate counts its own vote and requests other votes only after its vote is durable. Otherwise it could
+        // restart without the vote and vote for another member in the same term.
         let own_vote_in = self.output_last + 1;
         self.state = State::Candidate(Candidate { stage: Stage::Vote { own_vote_in }, votes: BTreeMap::new() });
         let last = self.log.last();
@@ -72,13 +77,13 @@ impl Raft {
         }
     }
 
-    /// Becomes a follower, in a later term or in the present one.
+    /// Becomes a follower in the current term or a later one.
     pub(super) fn follow(&mut self, term: Term, leader: Option<MemberId>) {
-        assert!(term >= self.hard.term, "terms do not go back");
+        assert!(term >= self.hard.term, "the term must not decrease");
         if term > self.hard.term {
             self.hard = super::HardState { term, vote: None };
             self.hard_unsaved = true;
-            // What waits to be said is about a term that is over.
+            // The deferred messages belong to the previous term.
             self.held.clear();
             self.guard.verified = Index::ZERO;
         }
@@ -140,7 +145,7 @@ impl Raft {
         self.count_votes();
     }
 
-    /// The candidate's vote for itself, once durable.
+    /// Counts the candidate's vote for itself, once that vote is durable.
     pub(super) fn count_own_vote(&mut self) {
         let State::Candidate(Candidate { stage: Stage::Vote { own_vote_in }, votes }) = &mut self.state else { return };
         if *own_vote_in <= self.output_durable && votes.insert(self.config.id, true).is_none() {
@@ -159,7 +164,7 @@ impl Raft {
         }
     }
 
-    /// The leader hands over to this member.
+    /// Handles the leader's request to start an election for a leadership transfer.
     pub(super) fn on_timeout_now(&mut self, from: MemberId) {
         if self.state.leader() == Some(from) && self.may_lead() {
             self.campaign(true);

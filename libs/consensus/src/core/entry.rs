@@ -1,51 +1,52 @@
-//! What a log holds.
+//! Log entries and their payloads.
 
 use bytes::Bytes;
 
 use super::id::EntryId;
 use super::membership::{Malformed, Membership};
 
-/// One entry of the log.
+/// An entry of the Raft log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// Its term and place.
+    /// The entry's term and index.
     pub id: EntryId,
-    /// What it carries.
+    /// The entry's contents.
     pub payload: Payload,
 }
 
-/// What an entry carries. On disk and on the wire it is a kind byte and a body, see [`Payload::kind`] and [`Payload::body`].
+/// The contents of an entry. It is encoded on disk and on the wire as a kind byte ([`Payload::kind`]) and a body
+/// ([`Payload::body`]).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Payload {
-    /// The first entry of a leader: with it the entries of earlier leaders become committed.
+    /// The first entry of a leader's term. Committing it also commits the entries of earlier terms.
     Noop,
-    /// Who belongs to the group from here on.
+    /// The group's membership from this entry on.
     Members(Membership),
-    /// A batch of commands' effects; opaque here.
+    /// The effects of a batch of commands. The Raft core does not interpret them.
     Data(Bytes),
-    /// Rows and entries from here on may have the formats of this version.
+    /// A layout version. Later rows and entries may use the formats of this version.
     Layout(u32),
 }
 
-/// What a stored or received payload is refused for.
+/// An error from decoding a stored or received payload.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PayloadError {
-    /// From a newer version, or garbage.
-    #[error("entry kind {0} is not known; known are 0 (no-op), 1 (members), 2 (data), 3 (layout)")]
+    /// The kind byte is unknown, so the entry is corrupt or was written by a newer version.
+    #[error("unknown entry kind {0}; expected 0 (no-op), 1 (members), 2 (data) or 3 (layout)")]
     Kind(u8),
-    /// A no-op has no body.
+    /// A no-op entry has a body that is not empty.
     #[error("a no-op entry has a body of {0} bytes; it must be empty")]
     Noop(usize),
-    /// A version has four bytes.
+    /// The body of a layout entry is not four bytes long.
     #[error("a layout entry has a body of {0} bytes; it must have 4")]
     Layout(usize),
-    /// See [`Malformed`].
-    #[error("members entry: {0}")]
+    /// A membership entry is invalid.
+    #[error("invalid membership entry: {0}")]
     Members(#[from] Malformed),
 }
 
 impl Payload {
-    /// The kind byte: 0 no-op, 1 members, 2 data, 3 layout.
+    /// Returns the kind byte: 0 for no-op, 1 for members, 2 for data and 3 for layout.
     pub fn kind(&self) -> u8 {
         match self {
             Self::Noop => 0,
@@ -55,7 +56,7 @@ impl Payload {
         }
     }
 
-    /// The body that goes with [`Payload::kind`]. Data is not copied.
+    /// Returns the encoded body. The bytes of a data payload are shared, not copied.
     pub fn body(&self) -> Bytes {
         match self {
             Self::Noop => Bytes::new(),
@@ -65,10 +66,10 @@ impl Payload {
         }
     }
 
-    /// The opposite of [`Payload::kind`] and [`Payload::body`].
+    /// Decodes a payload from the values of [`Payload::kind`] and [`Payload::body`].
     ///
     /// # Errors
-    /// An unknown kind, or a body that the kind cannot have.
+    /// Fails if the kind is unknown or the body is invalid for that kind.
     pub fn decode(kind: u8, body: Bytes) -> Result<Self, PayloadError> {
         match kind {
             0 if body.is_empty() => Ok(Self::Noop),
@@ -83,9 +84,9 @@ impl Payload {
         }
     }
 
-    /// What it counts against the bounds in bytes: the body and a constant for what goes with each entry.
+    /// Returns the size that counts against byte limits: the length of the body plus a fixed overhead per entry.
     pub fn size_bytes(&self) -> usize {
-        /// Kind, term, index and framing, roughly: bounds must hold for entries without a body as well.
+        /// Approximate size of the kind, term, index and framing. It makes the limits apply to empty entries too.
         const OVERHEAD: usize = 32;
         OVERHEAD
             + match self {

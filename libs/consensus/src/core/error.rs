@@ -1,75 +1,82 @@
-//! Why a member does not do what its driver asks.
+//! Errors that the Raft core returns to its driver.
 
 use super::config::ConfigError;
 use super::id::{Index, MemberId};
 use super::restore::RestoreError;
 
-/// Why a member does not start.
+/// An error that prevents a member from starting.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StartError {
-    /// Settings that cannot work.
-    #[error("settings of the group's member: {0}")]
+    /// The configuration is invalid.
+    #[error("invalid Raft configuration: {0}")]
     Config(#[from] ConfigError),
-    /// A state that must not be used.
-    #[error("state of the group's member: {0}")]
+    /// The restored state is inconsistent.
+    #[error("inconsistent Raft state: {0}")]
     Restore(#[from] RestoreError),
 }
 
-/// Why a request is not taken. Nothing was changed; what the request asked for will not happen.
+/// The reason why a request was rejected. A rejected request changes nothing and never takes effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// Only the leader can.
-    #[error("this member does not lead; the leader is {leader:?}")]
+    /// Only the leader can serve the request.
+    #[error("this member is not the leader; the leader is {leader:?}")]
     NotLeader {
-        /// Who does, where known.
+        /// The current leader, if known.
         leader: Option<MemberId>,
     },
-    /// Leadership is being handed over.
-    #[error("leadership is being handed to member {to}; ask there")]
+    /// A leadership transfer is in progress.
+    #[error("leadership is being transferred to member {to}; retry on that member")]
     Transferring {
-        /// To whom.
+        /// The target of the transfer.
         to: MemberId,
     },
-    /// See [`super::Config::uncommitted_bytes_max`].
-    #[error("{bytes} bytes wait for a quorum, of {max} allowed; try again when some are committed")]
+    /// The proposal would exceed [`super::Config::uncommitted_bytes_max`].
+    #[error(
+        "too many uncommitted proposals: {bytes} bytes are waiting for a quorum and the maximum is {max}; retry later"
+    )]
     Uncommitted {
-        /// Proposed and not committed.
+        /// Bytes that are proposed but not yet committed.
         bytes: usize,
-        /// The bound.
+        /// The configured maximum in bytes.
         max: usize,
     },
-    /// See [`super::Config::reads_max`].
-    #[error("{max} reads wait for a quorum, and no more are allowed; try again")]
+    /// The read barrier would exceed [`super::Config::reads_max`].
+    #[error("the maximum of {max} reads are already waiting for a quorum; retry later")]
     Reads {
-        /// The bound.
+        /// The configured maximum.
         max: usize,
     },
-    /// Memberships change one by one.
-    #[error("the membership of entry {since} is not committed yet; wait for it before the next change")]
+    /// The previous membership change is not committed yet. Only one change may be pending at a time.
+    #[error("the membership change in entry {since} is not committed yet; retry when it is")]
     ChangePending {
-        /// Entry of the membership in force.
+        /// The index of the entry that contains the current membership.
         since: Index,
     },
-    /// A leader changes no membership before its first entry is committed.
-    #[error("the leader's first entry {noop} is not committed yet; try again")]
+    /// A leader may not change the membership until it has committed an entry of its own term.
+    #[error("the leader's first entry {noop} is not committed yet; retry later")]
     TermUnconfirmed {
-        /// Entry at the start of the leader's term.
+        /// The index of the no-op entry at the start of the leader's term.
         noop: Index,
     },
-    /// Unknown member, last voter, member already there, or no room.
-    #[error("the group cannot be changed so: the member is unknown or already there, the last voter, or one too many")]
+    /// The change names an unknown member, adds an existing one, removes the last voter or exceeds the maximum group
+    /// size.
+    #[error(
+        "invalid membership change: the member is unknown, already present or the last voter, or the group is full"
+    )]
     Senseless,
-    /// It would hold up every commit.
-    #[error("member {member} has the log up to {matched} of {last}; let it catch up before it votes")]
+    /// The learner is too far behind to be promoted. As a voter it could delay every commit.
+    #[error(
+        "cannot promote member {member}: it has replicated the log up to entry {matched} of {last}; let it catch up"
+    )]
     Behind {
-        /// Whom to promote.
+        /// The learner to promote.
         member: MemberId,
-        /// What it has.
+        /// The learner's match index.
         matched: Index,
-        /// What there is.
+        /// The leader's last log index.
         last: Index,
     },
-    /// Leadership goes to voters only, and not to who has it.
-    #[error("member {0} is not another voter of the group")]
+    /// The target of a leadership transfer is not a voter, or is already the leader.
+    #[error("cannot transfer leadership to member {0}: it is not a voter, or is already the leader")]
     NotAnotherVoter(MemberId),
 }

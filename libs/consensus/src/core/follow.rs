@@ -1,4 +1,4 @@
-//! The follower's side of replication: taking entries of the leader.
+//! The follower's side of log replication: handling the leader's heartbeats and appends.
 
 use super::Raft;
 use super::entry::{Entry, Payload};
@@ -8,16 +8,19 @@ use super::rollback::PROBE_AGAIN;
 use super::state::{Follower, State};
 
 impl Raft {
-    /// A message of the term's leader came.
+    /// Records contact with the leader of the current term and resets the election timer.
     pub(super) fn hear_leader(&mut self, from: MemberId) {
         match &mut self.state {
             State::Leader(_) => {
-                panic!("members {} and {from} both lead term {}: a vote was lost", self.config.id, self.hard.term)
+                panic!(
+                    "members {} and {from} are both leader of term {}: a vote was lost",
+                    self.config.id, self.hard.term
+                )
             }
             State::Follower(Follower { leader: Some((leader, heard)) }) => {
                 assert!(
                     *leader == from,
-                    "members {leader} and {from} both lead term {}: a vote was lost",
+                    "members {leader} and {from} are both leader of term {}: a vote was lost",
                     self.hard.term
                 );
                 *heard = self.now;
@@ -30,7 +33,7 @@ impl Raft {
     pub(super) fn on_heartbeat(&mut self, from: MemberId, commit: Index, round: u64) {
         self.hear_leader(from);
         if self.config.leases {
-            // The leader rests on this, whatever term this member learns of meanwhile.
+            // The leader's lease relies on this promise, even if this member learns of a later term in the meantime.
             self.votes_from = self.now + self.config.election_timeout;
         }
         if commit > self.commit.max(self.guard.verified) {
@@ -50,7 +53,8 @@ impl Raft {
             return;
         }
         if prev.index < self.commit {
-            // An old message. Everything committed is the leader's as well, and later messages bring what comes after.
+            // The message is stale. The committed prefix matches the leader's log, and later messages will deliver the
+            // rest.
             return self.send_durable(from, Body::Appended { matched: self.commit });
         }
         if !self.log.contains(prev) {
@@ -63,7 +67,7 @@ impl Raft {
                 continue;
             }
             if entry.id.index <= self.log.last().index {
-                assert!(entry.id.index > self.commit, "committed entry {} is never replaced", entry.id.index);
+                assert!(entry.id.index > self.commit, "committed entry {} must never be replaced", entry.id.index);
                 self.log.truncate_from(entry.id.index);
                 self.members.truncate_from(entry.id.index);
             }
@@ -77,7 +81,8 @@ impl Raft {
         self.send_durable(from, Body::Appended { matched });
     }
 
-    /// Whether the entries follow each other as a leader of this term sends them.
+    /// Returns whether the entries follow `prev` without gaps, with terms that neither decrease nor exceed the current
+    /// term.
     fn is_sound(&self, prev: EntryId, entries: &[Entry]) -> bool {
         let ids = std::iter::once(prev).chain(entries.iter().map(|entry| entry.id));
         let next =
@@ -92,7 +97,7 @@ impl Raft {
         true
     }
 
-    /// Everything up to `commit` is committed, and this member has the leader's log that far.
+    /// Advances the commit index to `commit`. The caller must know that the log matches the leader's up to that index.
     pub(super) fn learn_commit(&mut self, commit: Index) {
         self.commit = self.commit.max(commit.min(self.log.last().index));
     }

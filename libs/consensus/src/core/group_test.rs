@@ -1,4 +1,5 @@
-//! Groups of several: each rule of the protocol by itself. What they do together is the simulator's matter (`sim/`).
+//! Tests each rule of the protocol in isolation, on groups with several members. The simulator (`testing/sim/`) tests
+//! how the rules interact.
 
 use bytes::Bytes;
 
@@ -21,7 +22,7 @@ mod elections {
         let mut group = Group::led_by_one(3);
         for id in 1..=3 {
             assert_eq!(group.raft(id).leader(), Some(MemberId(1)));
-            assert_eq!(group.raft(id).commit(), Index(1), "the leader's first entry");
+            assert_eq!(group.raft(id).commit(), Index(1), "the leader's no-op should be committed");
         }
     }
 
@@ -31,7 +32,7 @@ mod elections {
         group.peer(1).disk_hangs = true;
         group.lose_patience(1);
         group.settle();
-        assert_eq!(group.raft(1).term(), Term(1), "the pre-vote was won");
+        assert_eq!(group.raft(1).term(), Term(1), "the pre-vote should succeed");
         assert_eq!(group.delivered(|body| matches!(body, Body::Vote { .. })), 0);
         group.peer(1).disk_hangs = false;
         let written = group.peer(1).written;
@@ -52,7 +53,7 @@ mod elections {
         assert_eq!(group.peer(2).turn(), std::slice::from_ref(&granted));
         group.raft(2).step(message(3, 1, Body::Vote { last: EntryId::new(9, 9), transfer: false }));
         let denied = Envelope { to: MemberId(3), message: message(2, 1, Body::VoteReply { granted: false }) };
-        assert_eq!(group.peer(2).turn(), [denied], "one vote per term");
+        assert_eq!(group.peer(2).turn(), [denied], "a member votes at most once per term");
         group.restart(2);
         group.raft(2).step(message(3, 1, Body::Vote { last: EntryId::new(9, 9), transfer: false }));
         assert!(
@@ -81,7 +82,7 @@ mod elections {
         let last = group.raft(2).last();
         let check = |group: &mut Group, candidate: EntryId, expected: bool| {
             let term = group.raft(2).term().next();
-            // A transfer, so that the living leader is no reason.
+            // Mark the request as a transfer, so that the live leader is not a reason to deny the vote.
             let vote = Message { from: MemberId(3), term, body: Body::Vote { last: candidate, transfer: true } };
             group.raft(2).step(vote);
             let said = group.peer(2).turn();
@@ -100,7 +101,7 @@ mod elections {
         let mut group = Group::led_by_one(3);
         group.cut_off.insert(3);
         group.pass(ELECTION * 10);
-        assert_eq!(group.raft(3).term(), Term(1), "it found nobody who would vote");
+        assert_eq!(group.raft(3).term(), Term(1), "a failed pre-vote should not raise the term");
         group.propose(1, "meanwhile");
         group.settle();
         group.cut_off.clear();
@@ -131,21 +132,21 @@ mod elections {
         group.pass(ELECTION * 3);
         assert!(!group.leads(1));
         assert_eq!(group.peer(1).reads, [ReadDone { id: read, index: None }]);
-        assert!(group.leads(2) || group.leads(3), "the others go on");
+        assert!(group.leads(2) || group.leads(3), "the majority should elect a new leader");
         assert!(matches!(group.raft(1).propose(Bytes::new()), Err(Refused::NotLeader { .. })));
     }
 
     #[test]
     fn a_member_stuck_in_a_later_term_is_followed_there() {
         let mut group = Group::led_by_one(3);
-        // As after an election that it could not win.
+        // Raise the term of member 3, as a failed election would.
         group.cut_off.insert(3);
         group.raft(3).step(message(2, 5, Body::VoteReply { granted: false }));
         group.settle();
         assert_eq!(group.raft(3).term(), Term(5));
         group.cut_off.clear();
         group.pass(ELECTION * 5);
-        let leader = group.raft(3).leader().expect("it follows somebody, or leads");
+        let leader = group.raft(3).leader().expect("member 3 should know a leader");
         assert!(group.leads(leader.0));
         assert!(group.raft(1).term() > Term(5));
     }
@@ -174,8 +175,8 @@ mod replication {
         group.peer(1).disk_hangs = true;
         group.propose(1, "x");
         group.settle();
-        assert_eq!(group.raft(1).commit(), Index(2), "two followers have it");
-        assert!(group.peer(1).data().is_empty(), "but here it is not persisted yet");
+        assert_eq!(group.raft(1).commit(), Index(2), "two followers are a quorum");
+        assert!(group.peer(1).data().is_empty(), "the leader must persist the entry before applying it");
         let written = group.peer(1).written;
         group.raft(1).persisted(written);
         group.settle();
@@ -217,7 +218,7 @@ mod replication {
 
     #[test]
     fn entries_of_an_earlier_term_are_not_committed_by_counting() {
-        // Figure 8 of the Raft paper, up to its crucial moment.
+        // This is the scenario of Figure 8 in the Raft paper, up to the point where the old entry is on a majority.
         let mut group = Group::led_by_one(3);
         group.cut_off.extend([2, 3]);
         group.propose(1, "old");
@@ -238,15 +239,15 @@ mod replication {
         assert!(group.leads(1));
         group.settle();
         let old = Index(2);
-        assert_eq!(group.raft(2).last().index, old.next(), "it has the old entry and the new leader's first");
+        assert_eq!(group.raft(2).last().index, old.next(), "member 2 should have the old entry and the new no-op");
         assert!(
             group.raft(1).commit() < old,
-            "and still it is not committed: the new leader's own entry has no quorum yet"
+            "the old entry must not commit before the new leader's no-op has a quorum"
         );
         let written = group.peer(1).written;
         group.raft(1).persisted(written);
         group.settle();
-        assert_eq!(group.raft(1).commit(), old.next(), "with it, both are");
+        assert_eq!(group.raft(1).commit(), old.next(), "committing the no-op should commit both entries");
     }
 
     #[test]
@@ -254,7 +255,7 @@ mod replication {
         let mut group = Group::led_by_one(3);
         group.propose(1, "kept");
         group.settle();
-        // Member 1 goes on alone.
+        // Member 1 keeps appending entries while it is partitioned.
         group.cut_off.insert(1);
         for _ in 0..50 {
             group.propose(1, "lost");
@@ -331,7 +332,11 @@ mod reads {
         group.collect();
         let later = group.raft(1).read_barrier().unwrap();
         group.settle();
-        assert_eq!(group.delivered(|body| matches!(body, Body::Heartbeat { .. })), 4, "two rounds, two followers");
+        assert_eq!(
+            group.delivered(|body| matches!(body, Body::Heartbeat { .. })),
+            4,
+            "expected two rounds to two followers"
+        );
         let reads = std::mem::take(&mut group.peer(1).reads);
         assert_eq!(reads.iter().map(|read| read.id).collect::<Vec<_>>(), [first, vec![later]].concat());
         assert!(reads.iter().all(|read| read.index == Some(Index(1))));
@@ -346,7 +351,7 @@ mod reads {
         group.settle();
         let read = group.raft(1).read_barrier().unwrap();
         group.settle();
-        assert!(group.leads(1) && group.peer(1).reads.is_empty(), "it does not know yet, and does not guess");
+        assert!(group.leads(1) && group.peer(1).reads.is_empty(), "the stale leader must wait for a quorum");
         group.cut_off.clear();
         group.pass(ELECTION);
         assert_eq!(group.peer(1).reads, [ReadDone { id: read, index: None }]);
@@ -361,10 +366,14 @@ mod reads {
         let reads: Vec<ReadId> = (0..3).map(|_| group.raft(2).read_barrier().unwrap()).collect();
         group.delivered(|_| true);
         group.settle();
-        assert_eq!(group.delivered(|body| matches!(body, Body::ReadIndex { .. })), 1, "one question for all");
+        assert_eq!(
+            group.delivered(|body| matches!(body, Body::ReadIndex { .. })),
+            1,
+            "barriers should share a request"
+        );
         let done = reads.into_iter().map(|id| ReadDone { id, index: Some(last.index) }).collect::<Vec<_>>();
         assert_eq!(std::mem::take(&mut group.peer(2).reads), done);
-        // A question that was lost is asked again; one of a leader that went away is lost.
+        // A lost request is resent. A request to a leader that has been replaced fails.
         let id = group.raft(2).read_barrier().unwrap();
         group.lose_messages();
         group.pass(ELECTION / 2);
@@ -396,7 +405,7 @@ mod leases {
         group
     }
 
-    /// Heartbeats that a read takes.
+    /// Performs a read on member 1 and returns the number of heartbeats that it required.
     fn cost(group: &mut Group) -> usize {
         group.delivered(|_| true);
         let id = group.raft(1).read_barrier().unwrap();
@@ -414,7 +423,7 @@ mod leases {
         assert!(until > group.now && until <= group.now + ELECTION / 2);
         let now = until;
         group.raft(1).tick(now);
-        assert!(cost(&mut group) > 0, "it is over at its last moment");
+        assert!(cost(&mut group) > 0, "the lease should be expired at its deadline");
     }
 
     #[test]
@@ -422,7 +431,7 @@ mod leases {
         let mut group = led_by_one();
         group.raft(1).transfer_leadership(MemberId(2)).unwrap();
         group.lose_messages();
-        assert_eq!(group.raft(1).lease_until(), None, "the successor may begin whenever the message comes");
+        assert_eq!(group.raft(1).lease_until(), None, "the successor may start an election at any time");
         group.pass(ELECTION * 2);
         assert!(!group.leads(1) || group.raft(1).lease_until().is_none());
     }
@@ -448,7 +457,8 @@ mod leases {
         let mut group = led_by_one();
         group.restart(3);
         group.cut_off.insert(1);
-        // Member 2 has heard nobody for long enough by its own clock; member 3 cannot know.
+        // Member 2 requests a vote as if its election timer had expired. Member 3 has forgotten its last heartbeat
+        // reply, so it must assume that the lease is still active.
         let term = group.raft(2).term();
         let last = group.raft(2).last();
         group.raft(3).step(Message {
@@ -459,7 +469,7 @@ mod leases {
         group.settle();
         assert_eq!(group.raft(3).term(), term);
         group.pass(ELECTION * 4);
-        assert!(group.leads(2) || group.leads(3), "later it does");
+        assert!(group.leads(2) || group.leads(3), "member 3 should vote after the lease has expired");
     }
 }
 
@@ -476,7 +486,7 @@ mod transfer {
         group.raft(1).transfer_leadership(MemberId(3)).unwrap();
         assert_eq!(group.raft(1).propose(Bytes::new()), Err(Refused::Transferring { to: MemberId(3) }));
         group.pass(ELECTION / 2);
-        assert!(group.leads(3), "without waiting for a timeout, after it has everything");
+        assert!(group.leads(3), "the target should catch up and win before an election timeout");
         assert_eq!(group.peer(3).data(), [b"before"]);
     }
 
@@ -535,7 +545,7 @@ mod members {
         group.cut_off.insert(2);
         group.propose(1, "alone");
         group.settle();
-        assert_eq!(group.peer(1).data().len(), 300, "now both are needed");
+        assert_eq!(group.peer(1).data().len(), 300, "a commit should now require both voters");
     }
 
     #[test]
@@ -558,21 +568,21 @@ mod members {
         group.raft(1).change_members(Change::Remove(MemberId(1))).unwrap();
         group.settle();
         assert!(!group.leads(1));
-        assert!(group.leads(2) || group.leads(3), "without waiting for a timeout");
+        assert!(group.leads(2) || group.leads(3), "a successor should win before an election timeout");
         group.pass(ELECTION * 5);
         assert!(group.leads(2) || group.leads(3));
-        assert!(!group.leads(1), "it is out");
+        assert!(!group.leads(1), "a removed member must not become leader");
     }
 
     #[test]
     fn a_leader_that_leaves_and_alone_has_that_entry_leads_again_to_spread_it() {
-        // Found by the simulator: everybody else lacks entries of the departing member, so nobody else can win.
+        // Only the demoted member has the latest entries, so no other member can win an election.
         let mut group = Group::led_by_one(2);
         group.cut_off.insert(2);
         group.raft(1).change_members(Change::Demote(MemberId(1))).unwrap();
         group.settle();
         group.pass(ELECTION * 3);
-        assert!(!group.leads(1), "no quorum");
+        assert!(!group.leads(1), "the leader should step down without a quorum");
         group.cut_off.clear();
         group.pass(ELECTION * 10);
         assert!(group.leads(2));
@@ -609,7 +619,7 @@ mod members {
 mod snapshots {
     use super::*;
 
-    /// Member 3 misses entries that the leader then cuts off.
+    /// Returns a group in which member 3 lacks entries that the leader has compacted, and the leader's snapshot mark.
     fn one_behind() -> (Group, SnapshotMark) {
         let mut group = Group::led_by_one(3);
         group.cut_off.insert(3);
@@ -629,14 +639,18 @@ mod snapshots {
     #[test]
     fn a_member_too_far_behind_fetches_installs_and_goes_on() {
         let (mut group, mark) = one_behind();
-        assert_eq!(group.peer(3).fetches, [Fetch { from: MemberId(1), mark: mark.clone() }], "asked for once");
+        assert_eq!(
+            group.peer(3).fetches,
+            [Fetch { from: MemberId(1), mark: mark.clone() }],
+            "expected exactly one fetch"
+        );
         assert!(group.raft(3).snapshot_fetched(mark.clone()));
         group.propose(1, "after");
         group.pass(ELECTION);
         assert_eq!(group.peer(3).disk.cut, mark.last);
         assert_eq!(group.peer(3).data(), [b"after"]);
         assert_eq!(group.raft(3).commit(), group.raft(1).commit());
-        assert!(!group.raft(3).snapshot_fetched(mark), "a second time it is of no use");
+        assert!(!group.raft(3).snapshot_fetched(mark), "the same snapshot should not be installed twice");
     }
 
     #[test]
@@ -655,7 +669,7 @@ mod snapshots {
         group.pass(ELECTION);
         assert_eq!(group.peer(3).data(), [b"meanwhile"; 3]);
         assert_eq!(group.peer(3).fetches.len(), 1);
-        assert_eq!(group.raft(1).needless(), group.raft(1).snapshot().last.index, "all have it");
+        assert_eq!(group.raft(1).needless(), group.raft(1).snapshot().last.index, "no follower needs older entries");
     }
 
     #[test]

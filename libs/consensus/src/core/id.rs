@@ -1,66 +1,67 @@
-//! Numbers of the protocol: members, terms, places in the log.
+//! Identifiers of the protocol: member IDs, terms, log indexes and entry IDs.
 
 use std::fmt;
 
-/// A member of a group. Never used again after the member lost its log or its vote: such a member comes back under a new id.
+/// The ID of a group member. A member that loses its log or its vote must rejoin under a new ID, and the old ID is
+/// never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct MemberId(pub u64);
 
 impl MemberId {
-    /// The member of a folder's identity.
+    /// Derives the member ID from the identity of a data directory.
     pub fn of(identity: ozone_common::id::ClientId) -> Self {
         let (first, _) = identity.as_bytes().split_first_chunk::<8>().expect("an identity has 16 bytes");
-        // 0 stands for nobody.
+        // The ID 0 is reserved to mean "no member".
         Self(u64::from_be_bytes(*first).max(1))
     }
 }
 
-/// A reign: at most one leader has it. 0 is before the first election.
+/// A Raft term, which has at most one leader. Term 0 precedes the first election.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Term(pub u64);
 
 impl Term {
-    /// The term after this one.
+    /// Returns the next term.
     pub fn next(self) -> Self {
         Self(self.0 + 1)
     }
 }
 
-/// A place in the log. The first entry has 1; 0 is the place before it.
+/// A log index. The first entry has index 1, and index 0 denotes the position before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Index(pub u64);
 
 impl Index {
-    /// The place before the first entry.
+    /// The index before the first entry.
     pub const ZERO: Self = Self(0);
 
-    /// The place after this one.
+    /// Returns the next index.
     pub fn next(self) -> Self {
         Self(self.0 + 1)
     }
 
-    /// The place before this one; [`Index::ZERO`] has none but itself.
+    /// Returns the previous index, saturating at [`Index::ZERO`].
     pub fn previous(self) -> Self {
         Self(self.0.saturating_sub(1))
     }
 }
 
-/// Names an entry: two logs that hold the same id hold the same entries up to it.
+/// The term and index of an entry. Two logs that contain the same ID are identical up to that entry.
 ///
-/// The order is that of elections: the later term first, then the longer log (Raft §5.4.1).
+/// IDs are ordered by term and then by index, which is how elections decide which log is more up to date (Raft §5.4.1).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct EntryId {
-    /// The term of the leader that made the entry.
+    /// The term of the leader that created the entry.
     pub term: Term,
-    /// Its place.
+    /// The entry's log index.
     pub index: Index,
 }
 
 impl EntryId {
-    /// Before the first entry of every log.
+    /// The position before the first entry of every log.
     pub const ZERO: Self = Self { term: Term(0), index: Index::ZERO };
 
-    /// Shorthand for both numbers.
+    /// Creates an ID from a raw term and index.
     pub fn new(term: u64, index: u64) -> Self {
         Self { term: Term(term), index: Index(index) }
     }

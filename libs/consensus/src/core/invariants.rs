@@ -1,6 +1,8 @@
-//! The named facts that must hold over the members of a group, whatever the network and the disks do.
+//! Checks of Raft's safety properties, which must hold under any network or disk behavior. Unit tests and the simulator
+//! use them.
 //!
-//! Plain functions over members as they are, and a [`Record`] of what was seen of them, since three of the facts speak of the past. Serves unit tests and the simulator.
+//! Free functions check the properties of the current state. The other three properties refer to past states, so a
+//! [`SafetyChecker`] records the history that they need.
 
 use std::collections::BTreeMap;
 
@@ -8,79 +10,83 @@ use super::Raft;
 use super::id::{EntryId, Index, MemberId, Term};
 use super::output::Role;
 
-/// A fact that does not hold.
+/// A violated safety property.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Violation {
-    /// See [`own_order`].
+    /// A member's indexes are out of order. See [`index_order`].
     #[error(
-        "own order: member {member} has cut {cut}, applied {applied}, committed {commit}, persisted {persisted}, last {last}"
+        "index order violated: member {member} has compacted {cut}, applied {applied}, committed {commit}, \
+         persisted {persisted}, last {last}"
     )]
     OwnOrder {
-        /// Whose log.
+        /// The member that violates the order.
         member: MemberId,
-        /// Cut off up to here.
+        /// The last compacted index.
         cut: Index,
-        /// Given out to be applied up to here.
+        /// The last index handed to the driver to apply.
         applied: Index,
-        /// Committed up to here.
+        /// The commit index.
         commit: Index,
-        /// Persisted up to here.
+        /// The last persisted index.
         persisted: Index,
-        /// Its last entry.
+        /// The last log index.
         last: Index,
     },
-    /// See [`Record::election_safety`].
-    #[error("election safety: members {one} and {two} both led term {term}")]
+    /// A term had two leaders. See [`SafetyChecker::election_safety`].
+    #[error("election safety violated: members {one} and {two} were both leader of term {term}")]
     ElectionSafety {
-        /// Which term.
+        /// The term with two leaders.
         term: Term,
-        /// Led it.
+        /// The first leader that was observed.
         one: MemberId,
-        /// Led it too.
+        /// The second leader that was observed.
         two: MemberId,
     },
-    /// See [`log_matching`].
-    #[error("log matching: the logs of members {one} and {two} agree on entry {agree} but not on entry {differ}")]
+    /// Two logs agree on an entry but differ before it. See [`log_matching`].
+    #[error("log matching violated: members {one} and {two} agree on entry {agree} but not on entry {differ}")]
     LogMatching {
-        /// Whose log.
+        /// The first of the two members.
         one: MemberId,
-        /// Whose other log.
+        /// The second of the two members.
         two: MemberId,
-        /// Where they agree.
+        /// An index at which the logs have the same term.
         agree: Index,
-        /// Where they differ, before that.
+        /// An earlier index at which the logs have different terms.
         differ: Index,
     },
-    /// See [`Record::leader_completeness`].
-    #[error("leader completeness: member {leader} leads term {term} without entry {entry}, committed in term {by}")]
+    /// A leader lacks a committed entry. See [`SafetyChecker::leader_completeness`].
+    #[error("leader completeness violated: leader {leader} of term {term} lacks entry {entry}, committed in term {by}")]
     LeaderCompleteness {
-        /// Who leads.
+        /// The leader that lacks the entry.
         leader: MemberId,
-        /// Its term.
+        /// The leader's term.
         term: Term,
-        /// What it lacks.
+        /// The missing entry.
         entry: EntryId,
-        /// When that was committed.
+        /// The term in which the entry was committed.
         by: Term,
     },
-    /// See [`Record::state_machine_safety`].
-    #[error("state machine safety: entry {index} is committed as {before:?}, and at member {member} as {now:?}")]
+    /// Different entries were committed at one index. See [`SafetyChecker::state_machine_safety`].
+    #[error(
+        "state machine safety violated: entry {index} was committed with {before:?}, but member {member} has {now:?}"
+    )]
     StateMachineSafety {
-        /// Which place.
+        /// The index of the entry.
         index: Index,
-        /// Its term as seen first.
+        /// The entry's term when it was first observed as committed.
         before: Term,
-        /// Where it is another.
+        /// The member that committed a different entry.
         member: MemberId,
-        /// Its term there.
+        /// The entry's term on that member.
         now: Option<Term>,
     },
 }
 
-/// Own order: cut <= applied <= persisted <= last, and applied <= committed <= last.
+/// Checks the order of one member's indexes: compacted <= applied <= persisted <= last, and applied <= committed <=
+/// last.
 ///
 /// # Errors
-/// It does not hold.
+/// [`Violation::IndexOrder`] if the indexes are out of order.
 pub fn own_order(raft: &Raft) -> Result<(), Violation> {
     let (cut, applied, commit) = (raft.log.cut().index, raft.given_out, raft.commit);
     let (persisted, last) = (raft.log.persisted(), raft.log.last().index);
@@ -90,14 +96,14 @@ pub fn own_order(raft: &Raft) -> Result<(), Violation> {
     Err(Violation::OwnOrder { member: raft.config.id, cut, applied, commit, persisted, last })
 }
 
-/// Log matching: where two logs have an entry of the same index and term, they have the same entries up to it.
+/// Checks log matching: if two logs contain an entry with the same index and term, they are identical up to that entry.
 ///
 /// # Errors
-/// It does not hold.
+/// [`Violation::LogMatching`] if the logs differ before an entry on which they agree.
 pub fn log_matching(one: &Raft, two: &Raft) -> Result<(), Violation> {
     let from = one.log.cut().index.max(two.log.cut().index);
     let to = one.log.last().index.min(two.log.last().index);
-    // Between two places where a term begins in either log, both stay the same.
+    // Terms are constant between term boundaries, so comparing the indexes around each boundary is enough.
     let starts = one.log.term_starts().chain(two.log.term_starts());
     let mut places: Vec<Index> = starts.flat_map(|start| [start.previous(), start]).chain([from, to]).collect();
     places.retain(|place| (from..=to).contains(place));
@@ -110,27 +116,28 @@ pub fn log_matching(one: &Raft, two: &Raft) -> Result<(), Violation> {
     }
 }
 
-/// What was seen of a group so far.
+/// Records the leaders and committed entries observed in a group, and checks each new state against them.
 #[derive(Debug, Default)]
 pub struct Record {
     leaders: BTreeMap<Term, MemberId>,
     committed: BTreeMap<Index, Committed>,
-    /// Up to here each member's commits were looked at.
+    /// The highest commit index that has been checked for each member.
     looked_at: BTreeMap<MemberId, Index>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Committed {
     term: Term,
-    /// The term of the member at which it was first seen: since all members are looked at after each step, that of the leader that committed it.
+    /// The term of the leader that committed the entry. All members are checked after each step, so this is the term of
+    /// the member on which the commit was first observed.
     by: Term,
 }
 
 impl Record {
-    /// Checks all facts after a step of `changed`; `others` are the rest of the group.
+    /// Checks all safety properties after a step of the member `changed`. `others` are the remaining members.
     ///
     /// # Errors
-    /// The first fact that does not hold.
+    /// Returns the first violation found.
     pub fn check(&mut self, changed: &Raft, others: &[&Raft]) -> Result<(), Violation> {
         own_order(changed)?;
         for other in others {
@@ -140,10 +147,11 @@ impl Record {
         self.state_machine_safety(changed, others)
     }
 
-    /// Election safety: nobody else ever led the term that this member leads. Its completeness is checked when it is first seen to lead.
+    /// Checks election safety: if this member is the leader, no other member has been leader of the same term. Also
+    /// checks leader completeness the first time that a leader is observed.
     ///
     /// # Errors
-    /// It does not hold.
+    /// Returns the violation if either property does not hold.
     pub fn election_safety(&mut self, raft: &Raft) -> Result<(), Violation> {
         let Role::Leader { term, .. } = raft.role() else { return Ok(()) };
         match self.leaders.insert(term, raft.config.id) {
@@ -153,10 +161,10 @@ impl Record {
         }
     }
 
-    /// Leader completeness: a leader has each entry that was committed in an earlier term.
+    /// Checks leader completeness for one entry: a leader must have the entry if it was committed in an earlier term.
     ///
     /// # Errors
-    /// It does not hold.
+    /// [`Violation::LeaderCompleteness`] if the leader lacks the entry.
     fn leader_completeness(&self, raft: &Raft, index: Index, entry: Committed) -> Result<(), Violation> {
         let Role::Leader { term, .. } = raft.role() else { return Ok(()) };
         let has = index < raft.log.cut().index || raft.log.term_at(index) == Some(entry.term);
@@ -167,13 +175,14 @@ impl Record {
         Err(Violation::LeaderCompleteness { leader: raft.config.id, term, entry: lacking, by: entry.by })
     }
 
-    /// State-machine safety: what is committed at a member is what was seen committed at that index anywhere, ever.
+    /// Checks state machine safety: each entry that this member has committed equals the entry that any member has ever
+    /// committed at that index.
     ///
     /// # Errors
-    /// It does not hold.
+    /// Returns the violation if the entries differ, or if a leader in `others` lacks a newly committed entry.
     pub fn state_machine_safety(&mut self, raft: &Raft, others: &[&Raft]) -> Result<(), Violation> {
         let looked_at = self.looked_at.entry(raft.config.id).or_default();
-        // What a snapshot brought was seen elsewhere before.
+        // The entries that a snapshot covers were already checked on another member.
         let from = (*looked_at).max(raft.log.cut().index.previous()).next();
         *looked_at = raft.commit;
         for index in (from.0..=raft.commit.0).map(Index) {
@@ -194,12 +203,12 @@ impl Record {
         Ok(())
     }
 
-    /// Terms that had a leader.
+    /// Returns the number of terms in which a leader was observed.
     pub fn leaders(&self) -> usize {
         self.leaders.len()
     }
 
-    /// The last entry seen committed.
+    /// Returns the highest index that was observed as committed.
     pub fn committed(&self) -> Index {
         self.committed.last_key_value().map_or(Index::ZERO, |(index, _)| *index)
     }

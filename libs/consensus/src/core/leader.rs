@@ -1,4 +1,5 @@
-//! A leader's own affairs: its beginning, proposals, its quorum, changes of membership, handing over.
+//! The leader's duties other than replication: starting a term, accepting proposals, checking its quorum, changing the
+//! membership and transferring leadership.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +15,11 @@ use super::progress::Progress;
 use super::read_index::Reads;
 use super::state::{Leader, State, Transfer, Uncommitted};
 
-/// LIMIT: a learner further behind than this many entries may not become a voter.
+/// LIMIT: Maximum number of entries by which a learner may lag behind the leader when it is promoted.
 const PROMOTE_BEHIND_MAX: u64 = 256;
 
 impl Raft {
-    /// Won the election: begins with an entry of its own, with which those of earlier terms get committed.
+    /// Becomes leader and appends a no-op entry, whose commit also commits the entries of earlier terms.
     pub(super) fn start_leading(&mut self) {
         let last = self.log.last().index;
         let own = self.config.id;
@@ -38,11 +39,15 @@ impl Raft {
         self.append_own(Payload::Noop);
     }
 
-    /// Proposes a batch; committed once it comes out of [`Raft::take_committed`] under this id. An entry of another id at its index means that it
-    /// was lost with the leadership. Proposals between two outputs are written and sent together.
+    /// Proposes a batch and returns the ID of its entry. Proposals made between two outputs are written and sent
+    /// together.
+    ///
+    /// The batch is committed once [`Raft::take_committed`] returns an entry with this ID. If it returns a different ID
+    /// at the same index, the batch was lost in a leader change.
     ///
     /// # Errors
-    /// Not the leader, handing over, or too many bytes wait for a quorum. Nothing was added then.
+    /// Fails without appending anything if this member is not the leader, is transferring leadership or has too many
+    /// uncommitted bytes.
     pub fn propose(&mut self, data: Bytes) -> Result<EntryId, Refused> {
         let payload = Payload::Data(data);
         let leader = self.state.leader();
@@ -57,10 +62,10 @@ impl Raft {
         Ok(self.append_own(payload))
     }
 
-    /// Has rows and entries that come after it take the formats of `version`.
+    /// Proposes a layout version. Rows and entries after the returned entry may use the formats of `version`.
     ///
     /// # Errors
-    /// Not the leader, or handing over.
+    /// Fails if this member is not the leader or is transferring leadership.
     pub fn change_layout(&mut self, version: u32) -> Result<EntryId, Refused> {
         let leader = self.state.leader();
         let State::Leader(lead) = &self.state else { return Err(Refused::NotLeader { leader }) };
@@ -70,12 +75,15 @@ impl Raft {
         }
     }
 
-    /// Changes the membership by one member. In force as soon as it is in the log; done once the entry of this id is committed. A leader that
-    /// removes or demotes itself leads on until then, and hands over to the member that has most.
+    /// Proposes a single-member change to the membership. The change takes effect as soon as it is in the log, and is
+    /// complete once the returned entry is committed.
+    ///
+    /// A leader that removes or demotes itself stays leader until the commit, and then transfers leadership to the most
+    /// up-to-date voter.
     ///
     /// # Errors
-    /// Not the leader, handing over, the last change is not committed, the change makes no sense, or the learner to
-    /// promote is behind.
+    /// Fails if this member is not the leader, is transferring leadership or has not committed its no-op entry. Also
+    /// fails if the previous change is uncommitted, the change is invalid or the learner to promote is too far behind.
     pub fn change_members(&mut self, change: Change) -> Result<EntryId, Refused> {
         let leader = self.state.leader();
         let State::Leader(lead) = &self.state else { return Err(Refused::NotLeader { leader }) };
@@ -107,10 +115,11 @@ impl Raft {
         Ok(self.append_own(Payload::Members(members)))
     }
 
-    /// Hands leadership to another voter: takes no more proposals, brings it up to date, tells it to start an election. Given up after an election timeout.
+    /// Starts a leadership transfer to another voter. The leader stops accepting proposals, brings the target up to
+    /// date and sends it [`Body::TimeoutNow`]. The transfer is aborted after one election timeout.
     ///
     /// # Errors
-    /// Not the leader, already handing over, or not another voter.
+    /// Fails if this member is not the leader, a transfer is already in progress or `to` is not another voter.
     pub fn transfer_leadership(&mut self, to: MemberId) -> Result<(), Refused> {
         let leader = self.state.leader();
         let due = self.now + self.config.election_timeout;
@@ -126,7 +135,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Tells the successor to start its election once it has the whole log.
+    /// Sends `TimeoutNow` to the target of the leadership transfer, once the target has the whole log.
     pub(super) fn tell_successor(&mut self) {
         let last = self.log.last().index;
         let State::Leader(lead) = &mut self.state else { return };
@@ -140,7 +149,7 @@ impl Raft {
         }
     }
 
-    /// What is due for a leader.
+    /// Handles the leader's timers: the transfer deadline, the quorum check and the heartbeat.
     pub(super) fn lead_on(&mut self) {
         let now = self.now;
         let State::Leader(lead) = &mut self.state else { return };
@@ -157,7 +166,7 @@ impl Raft {
                 .chain([own])
                 .collect();
             if !self.members.latest().1.is_quorum(heard) {
-                // Whoever is on the other side may have elected somebody else; clients must not wait here.
+                // The other members may have elected a new leader. Step down so that clients stop waiting here.
                 return self.follow(self.hard.term, None);
             }
         }
@@ -166,7 +175,7 @@ impl Raft {
         }
     }
 
-    /// Adds an entry to the leader's log.
+    /// Appends an entry with the current term to the leader's log.
     pub(super) fn append_own(&mut self, payload: Payload) -> EntryId {
         let id = EntryId { term: self.hard.term, index: self.log.last().index.next() };
         if let State::Leader(lead) = &mut self.state {
@@ -179,7 +188,8 @@ impl Raft {
         id
     }
 
-    /// A leader that left the voters steps down once that is committed, and lets the one that has most begin.
+    /// Steps down if this leader's removal or demotion is committed, and asks the most up-to-date voter to start an
+    /// election.
     pub(super) fn leave_if_removed(&mut self) {
         let (since, members) = self.members.latest();
         let since: Index = *since;

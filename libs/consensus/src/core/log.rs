@@ -1,39 +1,44 @@
-//! What the core keeps of the log: the term of every entry, the entries that are not yet persisted, and a bounded tail of the others.
+//! The in-memory part of the log: the term of every entry, all unpersisted entries and a bounded cache of recent
+//! persisted entries.
 //!
 //! ```text
-//!   cut            persisted        handed           last
+//! compacted           persisted          submitted     last
 //!    |  in the driver's log |  being written  |  unsaved  |
 //!    +----------------------+-----------------+-----------+
 //!              [ cached tail: at least everything after `persisted` ]
 //! ```
 //!
-//! Invariants: cut <= persisted <= handed <= last; the cache is contiguous, ends with `last` and covers all after `persisted`.
-//! Terms are kept as spans, so that they cost memory per change of leader, not per entry, and no term is ever read from disk.
+//! Invariants: compacted <= persisted <= submitted <= last. The cache is contiguous, ends at `last` and contains all
+//! entries after `persisted`.
+//!
+//! Terms are stored as spans, so their memory use grows with leader changes and not with entries. The core never reads
+//! a term from disk.
 
 use std::collections::VecDeque;
 
 use super::entry::Entry;
 use super::id::{EntryId, Index, Term};
 
-/// The driver's log, for entries that left the core's cache: for a follower far behind, or to be applied after a restart.
+/// Read access to the driver's durable log. The core uses it for entries that are no longer cached, to serve a lagging
+/// follower or to apply entries after a restart.
 pub trait ReadLog {
-    /// Why an entry cannot be read. It goes back to the driver, which then stops the member.
+    /// The error of a failed read. The core returns it to the driver, which then stops the member.
     type Error;
 
-    /// The entries `from..=to` in order: as many as fit into `bytes_max`, but at least one. Asked only for entries that were
-    /// persisted and not cut.
+    /// Returns the entries `from..=to` in order. The result is limited to `bytes_max`, but contains at least one entry.
+    /// The core requests only entries that are persisted and not compacted.
     ///
     /// # Errors
-    /// The entries cannot be read.
+    /// Fails if the entries cannot be read.
     fn read(&self, from: Index, to: Index, bytes_max: usize) -> Result<Vec<Entry>, Self::Error>;
 }
 
-/// The terms of all entries after a cut.
+/// The terms of all entries after the compaction point.
 #[derive(Clone, Debug)]
 pub(super) struct Terms {
     cut: EntryId,
     last: Index,
-    /// First index of each term after the cut, in order.
+    /// The first index of each term that starts after the compaction point, in ascending order.
     spans: Vec<(Index, Term)>,
 }
 
@@ -50,7 +55,7 @@ impl Terms {
         EntryId { term: self.spans.last().map_or(self.cut.term, |(_, term)| *term), index: self.last }
     }
 
-    /// `None` before the cut and after the end.
+    /// Returns the term at `index`, or `None` if `index` is before the compaction point or after the last entry.
     pub(super) fn at(&self, index: Index) -> Option<Term> {
         if index < self.cut.index || index > self.last {
             return None;
@@ -59,8 +64,10 @@ impl Terms {
         Some(if begun == 0 { self.cut.term } else { self.spans[begun - 1].1 })
     }
 
-    /// The last entry that `id` allows: at or before its index, of its term or an earlier one. The place where a leader and a
-    /// follower that differ at `id` may agree; everything after it is known to differ. Before the cut only the index is known.
+    /// Returns the last entry whose index and term are both at most those of `id`.
+    ///
+    /// If the logs of a leader and a follower conflict at `id`, this is the last entry at which they can still match.
+    /// If the search passes the compaction point, the term is unknown and is returned as 0.
     pub(super) fn last_not_after(&self, id: EntryId) -> EntryId {
         let mut index = id.index.min(self.last);
         loop {
@@ -68,7 +75,7 @@ impl Terms {
                 None => return EntryId { term: Term(0), index },
                 Some(term) if term <= id.term => return EntryId { term, index },
                 Some(_) => {
-                    // Skip the whole span: all of it is of that later term.
+                    // Skip the whole span, because all of its entries have the same later term.
                     let begun = self.spans.partition_point(|(first, _)| *first <= index);
                     index = if begun == 0 { self.cut.index.previous() } else { self.spans[begun - 1].0.previous() };
                 }
@@ -77,9 +84,9 @@ impl Terms {
     }
 
     pub(super) fn push(&mut self, id: EntryId) {
-        assert_eq!(id.index, self.last.next(), "entries come without gaps");
+        assert_eq!(id.index, self.last.next(), "log indexes must be contiguous");
         let before = self.last().term;
-        assert!(id.term >= before, "terms do not go back: {} after {before}", id.term);
+        assert!(id.term >= before, "terms must not decrease: {} follows {before}", id.term);
         if id.term > before {
             self.spans.push((id.index, id.term));
         }
@@ -87,7 +94,7 @@ impl Terms {
     }
 
     pub(super) fn truncate_from(&mut self, from: Index) {
-        assert!(from > self.cut.index, "entries up to the cut are committed");
+        assert!(from > self.cut.index, "compacted entries are committed and must not be truncated");
         let kept = self.spans.partition_point(|(first, _)| *first < from);
         self.spans.truncate(kept);
         self.last = self.last.min(from.previous());
@@ -101,7 +108,7 @@ impl Terms {
     }
 }
 
-/// See the module.
+/// The in-memory part of the log. The module documentation describes its regions and invariants.
 #[derive(Debug)]
 pub(super) struct Log {
     terms: Terms,
@@ -109,13 +116,14 @@ pub(super) struct Log {
     cache_bytes: usize,
     cache_bytes_max: usize,
     persisted: Index,
+    /// The last index that an output has passed to the driver for writing.
     handed: Index,
-    /// Outputs being written: their number, and up to where the log is durable once they are.
+    /// The outputs that are being written, each with its number and the last index that it makes durable.
     writing: VecDeque<(u64, Index)>,
 }
 
 impl Log {
-    /// A log as found at start: everything in it is persisted.
+    /// Creates the log from the terms restored at startup. All restored entries are persisted.
     pub(super) fn restored(terms: Terms, cache_bytes_max: usize) -> Self {
         let last = terms.last().index;
         Self {
@@ -153,19 +161,19 @@ impl Log {
         self.terms.last_not_after(id)
     }
 
-    /// Where each term after the cut begins.
+    /// Returns the first index of each term that starts after the compaction point.
     pub(super) fn term_starts(&self) -> impl Iterator<Item = Index> + '_ {
         self.terms.spans.iter().map(|(first, _)| *first)
     }
 
-    /// Adds an entry after the last.
+    /// Appends an entry to the end of the log.
     pub(super) fn append(&mut self, entry: Entry) {
         self.terms.push(entry.id);
         self.cache_bytes += entry.payload.size_bytes();
         self.cache.push_back(entry);
     }
 
-    /// Removes all entries from `from` on.
+    /// Removes the entry at `from` and all later entries.
     pub(super) fn truncate_from(&mut self, from: Index) {
         self.terms.truncate_from(from);
         while self.cache.back().is_some_and(|entry| entry.id.index >= from) {
@@ -174,7 +182,7 @@ impl Log {
         self.limit_to(from.previous());
     }
 
-    /// What is on disk after `index` does not count any more, whatever was or is being written.
+    /// Stops counting entries after `index` as persisted or submitted, even if a pending write of them completes later.
     fn limit_to(&mut self, index: Index) {
         self.persisted = self.persisted.min(index);
         self.handed = self.handed.min(index);
@@ -183,7 +191,7 @@ impl Log {
         }
     }
 
-    /// A snapshot takes the place of the whole log.
+    /// Replaces the whole log with a snapshot.
     pub(super) fn reset_to(&mut self, snapshot: EntryId) {
         self.terms = Terms::new(snapshot);
         self.cache.clear();
@@ -193,7 +201,7 @@ impl Log {
         self.handed = snapshot.index;
     }
 
-    /// Forgets the terms up to `index`, which must be persisted.
+    /// Drops the terms and cached entries up to `index`, which must be persisted.
     pub(super) fn cut_to(&mut self, index: Index) {
         self.terms.cut_to(index);
         while self.cache.front().is_some_and(|entry| entry.id.index <= index) {
@@ -205,19 +213,19 @@ impl Log {
         self.handed < self.last().index
     }
 
-    /// The entries no output contained yet.
+    /// Takes the entries that no output has contained yet.
     pub(super) fn take_unsaved(&mut self) -> Vec<Entry> {
         let from = self.handed.next();
         self.handed = self.last().index;
         self.cached(from, self.handed, usize::MAX)
     }
 
-    /// Output `number` with all entries so far is being written.
+    /// Records that the driver is writing output `number`, which covers all entries submitted so far.
     pub(super) fn being_written(&mut self, number: u64) {
         self.writing.push_back((number, self.handed));
     }
 
-    /// Output `number` and all before it are durable.
+    /// Records that all outputs up to and including `number` are durable, and trims the cache to its limit.
     pub(super) fn written(&mut self, number: u64) {
         while let Some((first, covered)) = self.writing.front().copied() {
             if first > number {
@@ -233,7 +241,8 @@ impl Log {
         }
     }
 
-    /// The entries `from..=to`, as many as fit into `bytes_max`, but at least one; from memory where they are there.
+    /// Returns the entries `from..=to`, from the cache if possible. The result is limited to `bytes_max`, but contains
+    /// at least one entry.
     pub(super) fn read<L: ReadLog>(
         &self,
         from: Index,
@@ -243,7 +252,7 @@ impl Log {
     ) -> Result<Vec<Entry>, L::Error> {
         assert!(
             from > self.cut().index && from <= to && to <= self.last().index,
-            "entries {from} to {to} are in the log"
+            "entries {from} to {to} must be in the log"
         );
         match self.cache.front() {
             Some(first) if first.id.index <= from => Ok(self.cached(from, to, bytes_max)),
@@ -253,10 +262,10 @@ impl Log {
                 assert!(
                     !entries.is_empty()
                         && entries.iter().zip(from.0..=to.0).all(|(entry, index)| entry.id.index.0 == index),
-                    "a log gives entries {from} to {to} from the first on, without gaps"
+                    "reading entries {from} to {to} must return a non-empty prefix without gaps"
                 );
                 let right = entries.iter().all(|entry| self.contains(entry.id));
-                assert!(right, "the terms of entries {from} to {to} are those they were written with");
+                assert!(right, "entries {from} to {to} must have the terms with which they were written");
                 Ok(entries)
             }
         }

@@ -1,9 +1,11 @@
-//! Who belongs to the group, and how that changes: one member at a time.
+//! Group membership and single-member changes.
 //!
-//! A change takes effect on a member as soon as the entry that carries it is in that member's log, committed or not, and is
-//! taken back if the entry is cut off again. Since neighbouring memberships differ by one voter, every quorum of the one shares a
-//! member with every quorum of the other, and no joint phase is needed (Ongaro's thesis, §4.1). Two rules make it sound: a new change waits
-//! until the last is committed, and until the leader has committed an entry of its own term.
+//! A member uses a new membership as soon as the entry is in its log, even if the entry is uncommitted, and reverts the
+//! change if the entry is truncated. Consecutive memberships differ by at most one voter, so their quorums always
+//! overlap and joint consensus is unnecessary (Ongaro's thesis, §4.1).
+//!
+//! Two rules make this safe: a leader proposes a change only after the previous change is committed, and only after it
+//! has committed an entry of its own term.
 
 use std::collections::BTreeSet;
 
@@ -11,56 +13,57 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::id::{Index, MemberId};
 
-/// The most members a group may have, learners included.
+/// Maximum number of members in a group, including learners.
 pub const MEMBERS_MAX: usize = 15;
 
-/// The members of a group: voters elect and commit, learners only follow. Never without a voter, never one member twice.
+/// The members of a group. Voters count toward elections and commits, and learners only replicate the log. There is
+/// always at least one voter, and no member is both a voter and a learner.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Membership {
     voters: BTreeSet<MemberId>,
     learners: BTreeSet<MemberId>,
 }
 
-/// What a membership is refused for.
+/// An invalid membership.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    /// Nobody could lead.
+    /// The membership has no voter, so no leader could be elected.
     #[error("a group needs at least one voter")]
     NoVoter,
-    /// Voter and learner at once.
+    /// A member is both a voter and a learner.
     #[error("member {0} is both voter and learner; it must be one of them")]
     Twice(MemberId),
-    /// Beyond [`MEMBERS_MAX`].
-    #[error("{0} members; at most 15 are allowed")]
+    /// The number of members exceeds [`MEMBERS_MAX`].
+    #[error("a group of {0} members exceeds the maximum of 15")]
     TooMany(usize),
-    /// Not the encoding of a membership.
-    #[error("{0} bytes of an encoded membership do not fit its counts or its version")]
+    /// The bytes are not a valid encoding of a membership.
+    #[error("failed to decode a membership of {0} bytes: its version is unknown or its member counts are wrong")]
     Encoding(usize),
 }
 
-/// A step from one membership to the next.
+/// A membership change that affects one member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Change {
-    /// A new member that follows without a vote.
+    /// Adds a new member as a learner.
     AddLearner(MemberId),
-    /// A learner becomes a voter.
+    /// Turns a learner into a voter.
     Promote(MemberId),
-    /// A voter becomes a learner.
+    /// Turns a voter into a learner.
     Demote(MemberId),
-    /// A voter or learner leaves.
+    /// Removes a voter or a learner.
     Remove(MemberId),
 }
 
 impl Membership {
-    /// A group of one.
+    /// Creates a membership with a single voter.
     pub fn single(member: MemberId) -> Self {
         Self { voters: BTreeSet::from([member]), learners: BTreeSet::new() }
     }
 
-    /// A group of these voters and learners.
+    /// Creates a membership from its voters and learners.
     ///
     /// # Errors
-    /// No voter, a member in both sets, or too many members.
+    /// Fails if there is no voter, a member is in both sets or there are too many members.
     pub fn new(
         voters: impl IntoIterator<Item = MemberId>,
         learners: impl IntoIterator<Item = MemberId>,
@@ -79,51 +82,52 @@ impl Membership {
         Ok(members)
     }
 
-    /// Those who elect and commit.
+    /// Returns the voters.
     pub fn voters(&self) -> &BTreeSet<MemberId> {
         &self.voters
     }
 
-    /// Those who only follow.
+    /// Returns the learners.
     pub fn learners(&self) -> &BTreeSet<MemberId> {
         &self.learners
     }
 
-    /// Everyone, in order.
+    /// Returns all members in ascending order of ID.
     pub fn iter(&self) -> impl Iterator<Item = MemberId> + '_ {
         self.voters.union(&self.learners).copied()
     }
 
-    /// Whether it elects and commits.
+    /// Returns whether `member` is a voter.
     pub fn is_voter(&self, member: MemberId) -> bool {
         self.voters.contains(&member)
     }
 
-    /// Whether it belongs to the group at all.
+    /// Returns whether `member` is a voter or a learner.
     pub fn contains(&self, member: MemberId) -> bool {
         self.is_voter(member) || self.learners.contains(&member)
     }
 
-    /// Whether it is the only voter: it then elects itself and commits alone.
+    /// Returns whether `member` is the only voter, and can therefore win elections and commit entries by itself.
     pub fn is_sole_voter(&self, member: MemberId) -> bool {
         self.voters.len() == 1 && self.is_voter(member)
     }
 
-    /// Whether more than half of the voters are among `members`.
+    /// Returns whether `members` includes a majority of the voters.
     pub fn is_quorum(&self, members: impl IntoIterator<Item = MemberId>) -> bool {
         let present: BTreeSet<_> = members.into_iter().filter(|member| self.is_voter(*member)).collect();
         present.len() > self.voters.len() / 2
     }
 
-    /// The greatest value that more than half of the voters have reached.
+    /// Returns the highest value that a majority of the voters have reached.
     pub(super) fn reached_by_quorum<T: Ord + Copy>(&self, value: impl Fn(MemberId) -> T) -> T {
         let mut values: Vec<T> = self.voters.iter().map(|voter| value(*voter)).collect();
         values.sort_unstable();
-        // In ascending order, the values from here on make up just more than a half.
+        // In ascending order, the values from this position on form the smallest majority.
         values[(values.len() - 1) / 2]
     }
 
-    /// The membership after `change`; `None` where the change makes no sense here (unknown member, last voter, no room).
+    /// Returns the membership that results from `change`, or `None` if the change is invalid, for example because it
+    /// names an unknown member, removes the last voter or exceeds [`MEMBERS_MAX`].
     pub fn after(&self, change: Change) -> Option<Self> {
         let (mut voters, mut learners) = (self.voters.clone(), self.learners.clone());
         let changed = match change {
@@ -135,12 +139,13 @@ impl Membership {
         if changed { Self::new(voters, learners).ok() } else { None }
     }
 
-    /// Bytes of [`Membership::encode`].
+    /// Returns the length in bytes of the result of [`Membership::encode`].
     pub(super) fn encoded_len(&self) -> usize {
         3 + 8 * (self.voters.len() + self.learners.len())
     }
 
-    /// Version byte 1, count of voters (one byte), count of learners (one byte), then each id as 8 bytes, little endian.
+    /// Encodes the membership as a version byte (1), the number of voters and of learners (one byte each), and then
+    /// each ID as 8 little-endian bytes.
     pub fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(self.encoded_len());
         bytes.put_u8(1);
@@ -152,10 +157,10 @@ impl Membership {
         bytes.freeze()
     }
 
-    /// The opposite of [`Membership::encode`].
+    /// Decodes the result of [`Membership::encode`].
     ///
     /// # Errors
-    /// Bytes that it cannot have made.
+    /// Fails if the bytes are not the encoding of a valid membership.
     pub fn decode(mut bytes: &[u8]) -> Result<Self, Malformed> {
         let len = bytes.len();
         if len < 3 || bytes[0] != 1 {
@@ -177,7 +182,8 @@ impl Membership {
     }
 }
 
-/// The memberships of the log, by the index at which each begins. The first is that of the last snapshot; the last one is in force.
+/// The memberships in the log, each with the index at which it takes effect. The first is the membership of the latest
+/// snapshot, and the last is the current one.
 #[derive(Debug)]
 pub(super) struct History(Vec<(Index, Membership)>);
 
@@ -186,35 +192,35 @@ impl History {
         Self(vec![(since, members)])
     }
 
-    /// The membership in force, and where it begins.
+    /// Returns the current membership and the index at which it took effect.
     pub(super) fn latest(&self) -> &(Index, Membership) {
-        self.0.last().expect("a history begins with the membership of a snapshot and keeps at least one")
+        self.0.last().expect("the history always contains at least one membership")
     }
 
-    /// The membership before the one in force, if anybody may still ask for it.
+    /// Returns the membership before the current one, unless a snapshot has made it obsolete.
     pub(super) fn previous(&self) -> Option<&Membership> {
         self.0.len().checked_sub(2).map(|position| &self.0[position].1)
     }
 
-    /// The membership in force after the entry at `index`.
+    /// Returns the membership as of the entry at `index`.
     pub(super) fn at(&self, index: Index) -> &Membership {
         let begun = self.0.partition_point(|(since, _)| *since <= index);
         &self.0[begun.saturating_sub(1)].1
     }
 
-    /// An entry with a membership came into the log.
+    /// Records a membership entry that was appended to the log.
     pub(super) fn push(&mut self, at: Index, members: Membership) {
-        assert!(at > self.latest().0, "memberships come in the order of the log");
+        assert!(at > self.latest().0, "memberships must be added in log order");
         self.0.push((at, members));
     }
 
-    /// Entries from `from` on were cut off.
+    /// Removes the memberships of truncated entries, from index `from` on. Always keeps the first membership.
     pub(super) fn truncate_from(&mut self, from: Index) {
         let kept = self.0.partition_point(|(since, _)| *since < from);
         self.0.truncate(kept.max(1));
     }
 
-    /// Nobody asks for memberships before `index` any more.
+    /// Drops the memberships that were superseded at or before `index`.
     pub(super) fn forget_before(&mut self, index: Index) {
         let begun = self.0.partition_point(|(since, _)| *since <= index);
         self.0.drain(..begun.saturating_sub(1));

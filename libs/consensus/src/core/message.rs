@@ -1,113 +1,117 @@
-//! What members say to each other.
+//! The messages that members exchange.
 //!
-//! The network may lose, delay, repeat and reorder messages. It must not change them, and `from` must be true: the transport
-//! authenticates peers.
+//! The network may lose, delay, duplicate and reorder messages, but must not alter them. The core trusts the `from`
+//! field, so the transport must authenticate peers.
 
 use super::entry::Entry;
 use super::id::{EntryId, Index, MemberId, Term};
 use super::restore::SnapshotMark;
 
-/// A message and where it goes.
+/// A message and its recipient.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Envelope {
-    /// The receiver.
+    /// The recipient.
     pub to: MemberId,
-    /// What it is told.
+    /// The message to deliver.
     pub message: Message,
 }
 
-/// A message of one member to another.
+/// A message from one member to another.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Message {
     /// The sender.
     pub from: MemberId,
-    /// The sender's term; of a [`Body::PreVote`] and its grant the term that the election would have.
+    /// The sender's current term. In a [`Body::PreVote`] and in a reply that grants it, this is the term of the
+    /// proposed election.
     pub term: Term,
-    /// What it says.
+    /// The type and contents of the message.
     pub body: Body,
 }
 
-/// What a message says.
+/// The type and contents of a message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Body {
-    /// Would you vote for me? Changes nothing at the receiver, so that a member that cannot win disturbs nobody.
+    /// Asks whether the receiver would vote for the sender. The receiver does not adopt the term or record a vote, so a
+    /// member that cannot win does not disrupt the group.
     PreVote {
-        /// The last entry of the asking member.
+        /// The sender's last log entry.
         last: EntryId,
     },
-    /// Answers [`Body::PreVote`].
+    /// The reply to [`Body::PreVote`].
     PreVoteReply {
-        /// Whether it would.
+        /// Whether the sender would grant its vote.
         granted: bool,
     },
-    /// Vote for me in this term.
+    /// Requests the receiver's vote in the message's term.
     Vote {
-        /// The last entry of the candidate.
+        /// The candidate's last log entry.
         last: EntryId,
-        /// The leader itself asked for this election: a voter that still hears from the leader may vote all the same.
+        /// Whether the leader requested this election. If so, a voter may vote even though it is in contact with the
+        /// leader.
         transfer: bool,
     },
-    /// Answers [`Body::Vote`]. A grant leaves the voter only after the vote is persisted.
+    /// The reply to [`Body::RequestVote`]. A voter sends a grant only after it has persisted the vote.
     VoteReply {
-        /// Whether it votes for the candidate.
+        /// Whether the sender voted for the candidate.
         granted: bool,
     },
-    /// Entries of the leader.
+    /// Replicates entries from the leader's log.
     Append {
-        /// The entry before the first of `entries`: the receiver takes them only where it has it.
+        /// The entry that precedes `entries`. The receiver accepts the entries only if its log contains this entry.
         prev: EntryId,
-        /// Entries without gaps; empty to find out whether the receiver has `prev`.
+        /// Consecutive entries. Empty if the leader only probes whether the receiver has `prev`.
         entries: Vec<Entry>,
-        /// Up to where the leader's log is committed.
+        /// The leader's commit index.
         commit: Index,
     },
-    /// Up to `matched` the sender's log is the leader's, and persisted.
+    /// Acknowledges appended entries or an installed snapshot.
     Appended {
-        /// See above.
+        /// The index up to which the sender's log matches the leader's and is persisted.
         matched: Index,
     },
-    /// The sender lacks the entry before those of an append.
+    /// Rejects a [`Body::AppendEntries`] because the sender's log does not contain its `prev` entry.
     AppendRefused {
-        /// The index of that entry.
+        /// The index of the missing entry.
         at: Index,
-        /// The sender's last entry at or before `at` whose term is not later than the missing one's.
+        /// The sender's last entry whose index and term are at most those of the missing entry.
         hint: EntryId,
     },
-    /// The leader lives.
+    /// Asserts the sender's leadership and propagates the commit index.
     Heartbeat {
-        /// Up to where the log is committed, as far as the receiver is known to have it.
+        /// The leader's commit index, capped at the receiver's match index.
         commit: Index,
-        /// Its number; comes back in the reply.
+        /// The heartbeat's sequence number, which the reply echoes.
         round: u64,
     },
-    /// Answers [`Body::Heartbeat`].
+    /// The reply to [`Body::Heartbeat`].
     HeartbeatReply {
-        /// As received.
+        /// The `round` of the heartbeat.
         round: u64,
     },
-    /// A follower's barriers up to `read` wait: how far must it be?
+    /// Requests a read index from the leader for the follower's pending read barriers up to `read`.
     ReadIndex {
-        /// Tells one run of the sender from another: barriers are numbered anew in each.
+        /// A random number that identifies this run of the sender, because barrier numbers restart in each run.
         life: u64,
-        /// Number of the sender's latest barrier.
+        /// The number of the sender's latest read barrier.
         read: u64,
     },
-    /// Answers [`Body::ReadIndex`]: once `index` is applied, a read sees everything that was acknowledged before the question.
+    /// The reply to [`Body::ReadIndex`].
     ReadGranted {
-        /// As received.
+        /// The `incarnation` of the request.
         life: u64,
-        /// As received.
+        /// The `read` of the request.
         read: u64,
-        /// See above.
+        /// The read index. Once it is applied, a read sees every write that was acknowledged before the request.
         index: Index,
     },
-    /// The entries that the receiver needs are gone; this snapshot, or a later one, can be fetched from the sender.
+    /// Offers a snapshot because the leader has compacted entries that the receiver needs. The receiver can fetch this
+    /// snapshot, or a later one, from the sender.
     SnapshotOffer {
-        /// The snapshot.
+        /// The mark of the leader's latest snapshot.
         mark: SnapshotMark,
     },
-    /// Start an election now: the sender hands leadership to the receiver.
+    /// Asks the receiver to start an election immediately, to complete a leadership transfer.
     TimeoutNow,
-    /// The receiver's message was of an earlier term than the sender's.
+    /// Informs the receiver that its message had an earlier term than the sender's.
     Outdated,
 }

@@ -1,4 +1,5 @@
-//! The Raft protocol of one member, without I/O, clock or threads: events go in, outputs come out.
+//! The Raft state machine of one member. It has no I/O, clock or threads: a driver feeds it events and executes its
+//! outputs.
 //!
 //! ```text
 //!  tick, step(message), propose, read_barrier, persisted, …          output(log)            take_committed(log)
@@ -7,21 +8,24 @@
 //!                                                                    messages to send, …
 //! ```
 //!
-//! A turn of the driver: tell the time with [`Raft::tick`], hand in all events there are, take one [`Output`], carry it out, apply
-//! what [`Raft::take_committed`] gives. Events change only state; entries and messages are made up when the output is taken, so everything that came in
-//! one turn shares one write, one sync and one message per follower.
+//! In each iteration, the driver calls [`Raft::tick`] with the current time, delivers all pending events, takes one
+//! [`Output`] and executes it, and applies the entries from [`Raft::take_committed`]. Events only change state. Entries
+//! and messages are batched when the driver takes the output, so all events of one iteration share one write, one sync
+//! and one message per follower.
 //!
-//! What holds (checked by [`invariants`], in simulation after each step):
-//! - Election safety: at most one leader per term.
-//! - Log matching: logs that agree on an entry's term agree on all before it.
-//! - Leader completeness: a leader has every entry that was committed in earlier terms.
-//! - State-machine safety: no two members apply different entries at one index.
+//! The core maintains these safety properties, which the simulator checks with [`invariants`] after each step:
+//! - Election safety: a term has at most one leader.
+//! - Log matching: if two logs contain an entry with the same index and term, they are identical up to that entry.
+//! - Leader completeness: a leader has every entry that was committed in an earlier term.
+//! - State machine safety: no two members apply different entries at the same index.
 //!
-//! How: nothing is said before it is durable (votes and acknowledgements wait inside for [`Raft::persisted`]), an entry is committed by count only
-//! in its leader's own term, and only entries that are persisted here are given out to be applied.
+//! Three rules ensure these properties:
+//! - A member holds back votes and acknowledgements until [`Raft::on_persisted`] reports that they are durable.
+//! - A leader commits an entry by counting replicas only if the entry is from the leader's own term.
+//! - A member applies only entries that it has persisted itself.
 //!
-//! Sources: Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm"; Ongaro's thesis for pre-vote (§9.6), leader
-//! transfer (§3.10), changes of membership (§4), reads (§6.4).
+//! Sources: Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", and Ongaro's thesis for
+//! pre-vote (§9.6), leadership transfer (§3.10), membership changes (§4) and reads (§6.4).
 
 mod config;
 mod election;
@@ -62,7 +66,7 @@ use membership::History;
 use read_index::Forwarded;
 use state::{Follower, State};
 
-/// One member of a group; see the module.
+/// The Raft state of one group member. The [module documentation](self) describes how to drive it.
 #[derive(Debug)]
 pub struct Raft {
     config: Config,
@@ -72,26 +76,30 @@ pub struct Raft {
     hard_unsaved: bool,
     log: Log,
     members: History,
-    /// The latest snapshot here.
+    /// The mark of this member's latest snapshot.
     mark: SnapshotMark,
-    /// A snapshot that the next output installs, and the output of the last one that did.
+    /// A fetched snapshot that the next output will install.
     install: Option<SnapshotMark>,
+    /// The number of the output that installs the most recently fetched snapshot.
     installed_in: u64,
     fetching: bool,
     commit: Index,
-    /// Up to here entries were given out to be applied.
+    /// The last index that was handed to the driver to apply.
     given_out: Index,
     state: State,
     election_due: Duration,
-    /// Before, it votes for nobody: a leader may have a lease by what it answered, also before it restarted.
+    /// The member grants no votes before this time, because a leader may hold a lease that relies on a heartbeat reply
+    /// from this member, even one sent before a restart.
     votes_from: Duration,
     role_told: Role,
-    /// Number of the last output, of the last one that had to be persisted, and of the last one that was.
+    /// The number of the last output that the driver took.
     output_last: u64,
+    /// The number of the last output that had to be persisted.
     output_written: u64,
+    /// The number of the last output that the driver has persisted.
     output_durable: u64,
     messages: Vec<Envelope>,
-    /// Messages that say what is durable only once the output of that number is.
+    /// Messages that must not be sent until the output with the paired number is durable.
     held: VecDeque<(u64, Envelope)>,
     reads_asked: u64,
     forwarded: Forwarded,
@@ -100,41 +108,43 @@ pub struct Raft {
     guard: rollback::Guard,
 }
 
-/// How a member stands.
+/// A point-in-time summary of a member's state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Status {
-    /// Which member.
+    /// The member's ID.
     pub id: MemberId,
-    /// The latest term it knows.
+    /// The member's current term.
     pub term: Term,
-    /// The part it plays.
+    /// The member's current role.
     pub role: Role,
-    /// Who leads the term, as far as it knows; perhaps itself.
+    /// The leader of the current term, if known. This may be the member itself.
     pub leader: Option<MemberId>,
-    /// Up to here the log is committed.
+    /// The commit index.
     pub commit: Index,
-    /// The last entry of its log, persisted or not.
+    /// The last log entry, which may not be persisted yet.
     pub last: EntryId,
-    /// Up to here its log is persisted.
+    /// The index of the last persisted entry.
     pub persisted: Index,
-    /// The last entry that was cut off its log.
+    /// The last entry that log compaction removed.
     pub cut: EntryId,
-    /// The membership in force.
+    /// The current membership.
     pub members: Membership,
 }
 
 impl Raft {
-    /// A member with what it found on its disk. `now` is the boot time ([`ozone_common::env::Clock::boot`]).
+    /// Creates a member from the state restored from its disk. `now` is a reading of the boot clock
+    /// ([`ozone_common::env::Clock::boot`]).
     ///
-    /// A sole voter starts its election at once: it leads as soon as its first output is persisted.
+    /// A sole voter starts an election immediately, and becomes leader as soon as its first output is persisted.
     ///
     /// # Errors
-    /// Settings that cannot work, or a state with holes.
+    /// Fails if the configuration is invalid or the restored state is inconsistent.
     pub fn new(config: Config, restored: Restored, now: Duration) -> Result<Self, StartError> {
         config.validate()?;
         restored.validate()?;
         let Restored { mut hard, mark, applied, terms, members } = restored;
-        // A crash may have kept entries of a term whose hard state it lost. No vote was cast in that term: it would have been durable.
+        // A crash may preserve the entries of a term but lose its hard state. The member cannot have voted in that
+        // term, because a vote is durable before it is sent.
         if terms.last().term > hard.term {
             hard = HardState { term: terms.last().term, vote: None };
         }
@@ -178,7 +188,8 @@ impl Raft {
         Ok(raft)
     }
 
-    /// Tells the time, and does what is due. Other inputs use the time told last; a time before it is taken for it.
+    /// Advances the clock and handles expired timers. All other events use the time of the latest tick. If `now` is
+    /// earlier than that time, the clock stays unchanged.
     pub fn tick(&mut self, now: Duration) {
         self.now = self.now.max(now);
         match &self.state {
@@ -190,7 +201,8 @@ impl Raft {
         }
     }
 
-    /// When [`Raft::tick`] has something to do next; `None` while nothing is due at any time (a leader without followers).
+    /// Returns the time at which [`Raft::tick`] next has work to do, or `None` if no timer is running, as on a leader
+    /// without followers.
     pub fn next_due(&self) -> Option<Duration> {
         match &self.state {
             State::Leader(lead) if lead.progress.is_empty() => None,
@@ -200,14 +212,14 @@ impl Raft {
         }
     }
 
-    /// Takes a message of another member.
+    /// Handles a message from another member.
     pub fn step(&mut self, message: Message) {
         let Message { from, term, body } = message;
         if from == self.config.id {
             return;
         }
         match body {
-            // Neither binds anybody to the term it names.
+            // The term in a pre-vote request or grant is hypothetical, so the receiver must not adopt it.
             Body::PreVote { last } => return self.on_pre_vote(from, term, last),
             Body::PreVoteReply { granted: true } => return self.on_pre_vote_granted(from, term),
             Body::Vote { transfer: false, .. }
@@ -219,7 +231,8 @@ impl Raft {
         }
         if term < self.hard.term {
             if matches!(body, Body::Append { .. } | Body::Heartbeat { .. } | Body::SnapshotOffer { .. }) {
-                // A leader that others replaced, or that this member passed in an election it could not win: it must learn the term.
+                // The sender is a stale leader: either it was replaced, or this member raised its term in a failed
+                // election. The reply informs the sender of the newer term.
                 self.send(from, Body::Outdated);
             }
             return;
@@ -248,9 +261,9 @@ impl Raft {
         }
     }
 
-    /// Everything up to this output is durable.
+    /// Records that the driver has persisted all outputs up to and including `number`.
     pub fn persisted(&mut self, number: u64) {
-        assert!(number <= self.output_last, "output {number} was taken before it was persisted");
+        assert!(number <= self.output_last, "output {number} was reported as persisted but never taken");
         self.output_durable = self.output_durable.max(number);
         self.log.written(number);
         while let Some((_, envelope)) = self.held.pop_front_if(|(needs, _)| *needs <= number) {
@@ -260,10 +273,10 @@ impl Raft {
         self.advance_commit();
     }
 
-    /// Takes what there is to do. `log` serves followers that need entries which left memory.
+    /// Takes the pending work for the driver. Reads from `log` if a follower needs entries that are no longer cached.
     ///
     /// # Errors
-    /// The log cannot be read; the member must stop, since part of the output is gone.
+    /// Fails if the log cannot be read. The member must then stop, because part of the output is lost.
     pub fn output<L: ReadLog>(&mut self, log: &L) -> Result<Output, L::Error> {
         self.start_read_round();
         self.replicate(log)?;
@@ -289,14 +302,14 @@ impl Raft {
         Ok(output)
     }
 
-    /// The next entries to apply, in order, each once: committed and persisted here. As many as fit into `bytes_max`, but at least one if there is any; empty
-    /// when there is none.
+    /// Takes the next entries to apply. Each entry is returned once, in order, after it is committed and locally
+    /// persisted. The result is limited to `bytes_max`, but contains at least one entry if any is ready.
     ///
     /// # Errors
-    /// The log cannot be read; the member must stop.
+    /// Fails if the log cannot be read. The member must then stop.
     pub fn take_committed<L: ReadLog>(&mut self, bytes_max: usize, log: &L) -> Result<Vec<Entry>, L::Error> {
         let to = self.commit.min(self.log.persisted());
-        // Until a snapshot is installed, the state on disk is not the one that the next entry belongs to.
+        // The entries that follow a snapshot must not be applied until the snapshot is durably installed.
         if self.given_out >= to || self.installed_in > self.output_durable {
             return Ok(Vec::new());
         }
@@ -305,7 +318,7 @@ impl Raft {
         Ok(entries)
     }
 
-    /// How it stands.
+    /// Returns a summary of this member's state.
     pub fn status(&self) -> Status {
         Status {
             id: self.config.id,
@@ -320,32 +333,32 @@ impl Raft {
         }
     }
 
-    /// Which member it is.
+    /// Returns this member's ID.
     pub fn id(&self) -> MemberId {
         self.config.id
     }
 
-    /// The latest term it knows.
+    /// Returns the current term.
     pub fn term(&self) -> Term {
         self.hard.term
     }
 
-    /// The last entry of its log, persisted or not.
+    /// Returns the ID of the last log entry, which may not be persisted yet.
     pub fn last(&self) -> EntryId {
         self.log.last()
     }
 
-    /// The membership in force.
+    /// Returns the current membership.
     pub fn members(&self) -> &Membership {
         &self.members.latest().1
     }
 
-    /// Up to here the log is committed.
+    /// Returns the commit index.
     pub fn commit(&self) -> Index {
         self.commit
     }
 
-    /// Who leads the term, as far as this member knows; perhaps itself.
+    /// Returns the leader of the current term, if known. This may be the member itself.
     pub fn leader(&self) -> Option<MemberId> {
         match &self.state {
             State::Leader(_) => Some(self.config.id),
@@ -353,7 +366,7 @@ impl Raft {
         }
     }
 
-    /// Up to where a follower has the log, as far as this leader knows.
+    /// Returns a follower's match index, or `None` if this member is not the leader or does not track that follower.
     pub fn matched(&self, member: MemberId) -> Option<Index> {
         match &self.state {
             State::Leader(lead) => lead.progress.get(&member).map(|progress| progress.matched),
@@ -361,12 +374,12 @@ impl Raft {
         }
     }
 
-    /// The membership after the entry at `index`, which must not lie before the latest snapshot.
+    /// Returns the membership as of the entry at `index`, which must not precede the latest snapshot.
     pub fn members_at(&self, index: Index) -> &Membership {
         self.members.at(index)
     }
 
-    /// The part it plays.
+    /// Returns this member's current role.
     pub fn role(&self) -> Role {
         match &self.state {
             State::Follower(_) => Role::Follower { leader: self.leader() },
@@ -375,15 +388,16 @@ impl Raft {
         }
     }
 
-    /// Whether it may seek election: as a voter, or as one whose own departure is in its log but perhaps not committed. Only such a member may have
-    /// the entries without which nobody can win (Raft thesis, §4.2.2).
+    /// Returns whether this member may start an election. A voter may, and so may a former voter whose removal is not
+    /// yet known to be committed, because it may be the only member with a log recent enough to win (Raft thesis,
+    /// §4.2.2).
     fn may_lead(&self) -> bool {
         let (since, members) = self.members.latest();
         let was_voter = || self.members.previous().is_some_and(|members| members.is_voter(self.config.id));
         members.is_voter(self.config.id) || (*since > self.commit && was_voter())
     }
 
-    /// Sends in the current term.
+    /// Queues a message with the current term.
     fn send(&mut self, to: MemberId, body: Body) {
         self.send_in(self.hard.term, to, body);
     }
@@ -392,7 +406,7 @@ impl Raft {
         self.messages.push(Envelope { to, message: Message { from: self.config.id, term, body } });
     }
 
-    /// Sends once everything that is so far only in memory is durable.
+    /// Queues a message to be sent once all state changes made so far are durable.
     fn send_durable(&mut self, to: MemberId, body: Body) {
         match self.durable_in() {
             None => self.send(to, body),
@@ -402,7 +416,7 @@ impl Raft {
                     && last.to == to
                     && let Body::Appended { matched: before } = &mut last.message.body
                 {
-                    // One answer says it all.
+                    // Acknowledgements are cumulative, so merge this one into the queued one.
                     *before = (*before).max(*matched);
                     return;
                 }
@@ -412,7 +426,7 @@ impl Raft {
         }
     }
 
-    /// The output with which everything in memory becomes durable; `None` if all is.
+    /// Returns the number of the output that makes all state changes so far durable, or `None` if they already are.
     fn durable_in(&self) -> Option<u64> {
         if self.hard_unsaved || self.install.is_some() || self.log.has_unsaved() {
             Some(self.output_last + 1)
@@ -421,7 +435,8 @@ impl Raft {
         }
     }
 
-    /// The next number of a small generator (SplitMix64): election timeouts need to differ, not to be secret.
+    /// Returns the next pseudorandom number (SplitMix64). Election timeouts must differ between members, but need not
+    /// be unpredictable.
     fn draw(&mut self) -> u64 {
         self.random = self.random.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut mixed = self.random;

@@ -1,46 +1,48 @@
-//! What a turn of the core asks of its driver.
+//! The work that the Raft core hands to its driver.
 
 use super::entry::Entry;
 use super::id::{Index, MemberId, Term};
 use super::message::Envelope;
 use super::restore::{HardState, SnapshotMark};
 
-/// Everything that a turn asks of the driver; taken with [`super::Raft::output`].
+/// The work that the driver must do after one iteration. [`super::Raft::output`] returns it.
 ///
-/// What the driver does with it, in this order:
-/// 1. Send `messages`. They may go at once, also before anything is written: what must not be said before it is durable stays in
-///    the core until [`super::Raft::persisted`].
-/// 2. Where [`Output::must_persist`]: make durable, in this order or all at once, `hard_state`, `install`, `append`. Then call
-///    `persisted(number)`. Outputs are made durable in order, but further ones may be taken meanwhile: one sync may serve several.
-/// 3. The rest, in any order.
+/// The driver performs these steps in order:
+/// 1. Send `messages`. They may be sent before anything is written, because the core holds back messages that depend on
+///    durability until [`super::Raft::on_persisted`].
+/// 2. If [`Output::must_persist`] is true, persist `hard_state`, `install` and `append`, in that order or atomically,
+///    and then call `on_persisted(number)`. Outputs must become durable in order, but the driver may take further
+///    outputs in the meantime, so one sync may cover several.
+/// 3. Handle the remaining fields in any order.
 #[derive(Debug, Default)]
-#[must_use = "an output not carried out is a promise broken"]
+#[must_use = "the driver must execute every output"]
 pub struct Output {
-    /// 1, 2, 3, … for [`super::Raft::persisted`].
+    /// The sequence number to pass to [`super::Raft::on_persisted`], starting at 1.
     pub number: u64,
-    /// Term and vote, where they changed.
+    /// The term and vote, if they changed.
     pub hard_state: Option<HardState>,
-    /// A fetched snapshot (see [`super::Raft::snapshot_fetched`]) to put in the place of the state; the log is emptied and begins after it.
+    /// A fetched snapshot (see [`super::Raft::snapshot_fetched`]) that replaces the state machine. The driver empties
+    /// the log and restarts it after the snapshot.
     pub install: Option<SnapshotMark>,
-    /// Entries for the log: what the log holds from the first one's index on is removed, then they are added.
+    /// Entries to append. The driver first truncates the log from the index of the first entry on.
     pub append: Vec<Entry>,
-    /// For other members. They may be lost.
+    /// Messages for other members. Delivery need not be reliable.
     pub messages: Vec<Envelope>,
-    /// The part this member now plays, where it changed; of several changes in one turn only the last is seen.
+    /// The member's new role, if it changed. Only the last of several changes in one iteration is reported.
     pub role: Option<Role>,
-    /// Read barriers that were granted or lost.
+    /// Read barriers that were granted or have failed.
     pub reads: Vec<ReadDone>,
-    /// A snapshot to fetch from another member, beside the state in use.
+    /// A snapshot to fetch from another member, without touching the current state machine.
     pub fetch: Option<Fetch>,
 }
 
 impl Output {
-    /// Whether there is something to make durable, and `persisted` to be called after it.
+    /// Returns whether the driver must persist this output and then call `on_persisted`.
     pub fn must_persist(&self) -> bool {
         self.hard_state.is_some() || self.install.is_some() || !self.append.is_empty()
     }
 
-    /// Whether there is nothing to do at all.
+    /// Returns whether the output contains no work.
     pub fn is_empty(&self) -> bool {
         !self.must_persist()
             && self.messages.is_empty()
@@ -50,44 +52,45 @@ impl Output {
     }
 }
 
-/// The part a member plays.
+/// A member's Raft role.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// Follows, or looks for somebody to follow.
+    /// The member follows a leader or is waiting for one.
     Follower {
-        /// The leader of the term, where known.
+        /// The leader of the current term, if known.
         leader: Option<MemberId>,
     },
-    /// Tries to become leader.
+    /// The member is running a pre-vote or an election.
     Candidate,
-    /// Leads.
+    /// The member is the leader.
     Leader {
-        /// Its term.
+        /// The term in which the member was elected.
         term: Term,
-        /// The index of the no-op at the start of its term. Once that is applied, so is everything before it.
+        /// The index of the no-op entry that starts the term. Once it is applied, all entries of earlier terms are
+        /// applied too.
         noop: Index,
     },
 }
 
-/// A snapshot to fetch.
+/// A request to the driver to fetch a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fetch {
-    /// From whom.
+    /// The member that has the snapshot.
     pub from: MemberId,
-    /// At least up to here; a later snapshot serves as well.
+    /// The mark of the offered snapshot. A later snapshot is also acceptable.
     pub mark: SnapshotMark,
 }
 
-/// Names a read barrier; see [`super::Raft::read_barrier`].
+/// The ID of a read barrier. See [`super::Raft::read_barrier`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ReadId(pub u64);
 
-/// What became of a read barrier.
+/// The outcome of a read barrier.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadDone {
-    /// Which.
+    /// The barrier's ID.
     pub id: ReadId,
-    /// Granted: once this index is applied here, a read of the state sees everything that was acknowledged before the barrier was
-    /// asked for. `None`: leadership was lost first; ask the new leader.
+    /// The read index. Once this member has applied it, a read sees every write that was acknowledged before the
+    /// barrier was requested. `None` means that the leader changed first, and the caller must retry.
     pub index: Option<Index>,
 }

@@ -1,12 +1,12 @@
-//! What a leader knows of one follower, and how fast it sends to it.
+//! The leader's replication progress and flow control for one follower.
 //!
 //! ```text
-//!            refused, or silent too long
+//!            append rejected or timed out
 //!   Probe <------------------------------- Stream
 //!     |  ------------------------------->    |
-//!     |          appended                    |  needs entries that are cut off
+//!     |          append accepted             |  needs compacted entries
 //!     +------------> Snapshot <--------------+
-//!           appended: back to Stream
+//!           append accepted: back to Stream
 //! ```
 
 use std::collections::VecDeque;
@@ -14,46 +14,46 @@ use std::time::Duration;
 
 use super::id::Index;
 
-/// How a leader sends to a follower.
+/// The way in which a leader replicates to a follower.
 #[derive(Debug)]
 pub(super) enum Flow {
-    /// One message at a time, until one fits.
+    /// The leader sends one append at a time until it finds the point at which the logs match.
     Probe {
-        /// It is under way, or was lost: the next one goes with the next heartbeat's answer.
+        /// Whether a probe is in flight or was lost. The next heartbeat reply clears this, which allows another probe.
         asked: bool,
     },
-    /// Messages one after the other, without waiting for answers.
+    /// The leader pipelines appends without waiting for replies.
     Stream {
-        /// The last entry of each message under way.
+        /// The last index of each in-flight append.
         ends: VecDeque<Index>,
-        /// Since when nothing was acknowledged while something was under way.
+        /// The time since which appends have been in flight without any acknowledgement.
         waiting_since: Duration,
     },
-    /// It fetches a snapshot, which is offered again with each heartbeat.
+    /// The follower is fetching a snapshot. The leader repeats the offer with each heartbeat.
     Snapshot {
-        /// The last entry of the first that it was offered: later ones it will need from the log.
+        /// The last index of the first snapshot that was offered. The follower will need all later log entries.
         offered: Index,
     },
 }
 
-/// A follower in its leader's eyes. `matched < next`.
+/// The leader's view of one follower. Invariant: `matched < next`.
 #[derive(Debug)]
 pub(super) struct Progress {
-    /// Up to here it has the leader's log, persisted.
+    /// The match index: the follower has persisted the leader's log up to this index.
     pub(super) matched: Index,
-    /// The next entry to send.
+    /// The index of the next entry to send.
     pub(super) next: Index,
     pub(super) flow: Flow,
-    /// The commit index it was last told.
+    /// The highest commit index that was sent to the follower.
     pub(super) commit_told: Index,
-    /// The latest read round it answered.
+    /// The latest heartbeat round that the follower has acknowledged.
     pub(super) round: u64,
-    /// Heard from since the last check of the quorum.
+    /// Whether the follower has sent a message since the last quorum check.
     pub(super) heard: bool,
 }
 
 impl Progress {
-    /// Nothing is known yet; `last` is the leader's last entry.
+    /// Creates the progress of a follower whose log is not known yet. `last` is the leader's last index.
     pub(super) fn unknown(last: Index) -> Self {
         Self {
             matched: Index::ZERO,
@@ -65,19 +65,20 @@ impl Progress {
         }
     }
 
-    /// Begins again from what is known to be there.
+    /// Switches to probing at `next`, or just after the match index if that is higher.
     pub(super) fn probe_from(&mut self, next: Index) {
         self.next = next.max(self.matched.next());
         self.flow = Flow::Probe { asked: false };
     }
 
-    /// Forgets what the follower acknowledged, because it may have lost entries. It may agree up to `agreed`.
+    /// Discards the match index, because the follower may have lost acknowledged entries, and probes again.
+    /// `match_hint` is the last index at which the logs may match.
     pub(super) fn start_over(&mut self, agreed: Index) {
         (self.matched, self.commit_told) = (Index::ZERO, Index::ZERO);
         self.probe_from(agreed.next());
     }
 
-    /// Whether a message may be sent that begins with `next`.
+    /// Returns whether the leader may send another append, starting at `next`.
     pub(super) fn may_send(&self, inflight_max: usize) -> bool {
         match &self.flow {
             Flow::Probe { asked } => !asked,
@@ -86,7 +87,7 @@ impl Progress {
         }
     }
 
-    /// A message up to `end` was sent.
+    /// Records that the leader sent an append whose last index is `end`.
     pub(super) fn sent(&mut self, end: Index, now: Duration) {
         match &mut self.flow {
             Flow::Probe { asked } => *asked = true,
@@ -101,7 +102,7 @@ impl Progress {
         }
     }
 
-    /// It has everything up to `matched`.
+    /// Records that the follower has persisted the log up to `matched`.
     pub(super) fn appended(&mut self, matched: Index, now: Duration, cut: Index) {
         self.matched = self.matched.max(matched);
         self.next = self.next.max(self.matched.next());
@@ -120,7 +121,8 @@ impl Progress {
         }
     }
 
-    /// It lacks the entry at `at`; `agreed` is the last place where it may agree. Late answers are passed over.
+    /// Records that the follower lacks the entry at `prev_index`. `match_hint` is the last index at which the logs may
+    /// match. Stale rejections are ignored.
     pub(super) fn refused(&mut self, at: Index, agreed: Index) {
         let expected = match &self.flow {
             Flow::Probe { .. } => at == self.next.previous(),
@@ -132,7 +134,8 @@ impl Progress {
         }
     }
 
-    /// It answered a heartbeat: it lives, so what is unanswered for longer than `patience` was lost.
+    /// Records a heartbeat reply. The follower is reachable, so appends that have been unacknowledged for longer than
+    /// `timeout` count as lost.
     pub(super) fn answered(&mut self, now: Duration, patience: Duration) {
         match &mut self.flow {
             Flow::Probe { asked } => *asked = false,
@@ -191,13 +194,13 @@ mod tests {
         progress.sent(Index(9), NOW);
         assert!(!progress.may_send(2));
         progress.refused(Index(8), Index(4));
-        assert_eq!(progress.next, Index(10), "an answer to another question");
+        assert_eq!(progress.next, Index(10), "a rejection of another probe should be ignored");
         progress.refused(Index(9), Index(4));
         assert_eq!(progress.next, Index(5));
         assert!(progress.may_send(2));
         let mut progress = streaming(6, 9);
         progress.refused(Index(6), Index(2));
-        assert!(matches!(progress.flow, Flow::Stream { .. }), "late");
+        assert!(matches!(progress.flow, Flow::Stream { .. }), "a stale rejection should be ignored");
         progress.refused(Index(9), Index(2));
         assert_eq!(progress.next, Index(7));
     }

@@ -1,17 +1,22 @@
-//! Reads that see everything acknowledged before them, without an entry in the log (Raft thesis, §6.4), on any member.
+//! Linearizable reads on any member, without a log entry (ReadIndex, Raft thesis §6.4).
 //!
-//! All barriers that wait share one round: the leader notes its commit index, and once a quorum has answered a heartbeat sent after
-//! that, it was still the leader when the round began, so nothing acknowledged by anyone is later than that index. One
-//! round is under way at a time; those who come meanwhile share the next. A leader grants none before an entry of its own term is
-//! committed, since until then it does not know how far its predecessors had come.
+//! All waiting read barriers share one round. The leader records its commit index and sends a heartbeat. Once a quorum
+//! replies, the leader knows that it was still leader when the round started, so no acknowledged write has a higher
+//! index. Only one round is in flight at a time, and barriers that arrive in the meantime share the next round. A
+//! leader grants no barrier until it has committed an entry of its own term, because until then its commit index may be
+//! behind that of earlier leaders.
 //!
-//! A follower asks its leader for the index and waits until it has applied that much itself. All its barriers that wait are one question, which is
-//! asked again after a while, since messages may be lost.
+//! A follower requests the read index from the leader and waits until it has applied that index. One request covers all
+//! of the follower's waiting barriers. The follower resends the request after a timeout, because messages may be lost.
 //!
-//! A leader with a **lease** grants at once. Whoever answers a heartbeat votes for nobody else for one election timeout, unless the leader itself asks for an election; so
-//! for half of that after a heartbeat was *sent* that a quorum has answered, nobody else can lead, even where one member's clock runs twice as fast as
-//! another's. Half, since clocks of machines differ by far less. A leader that hands over has no lease for the rest of its term: the successor may begin at any
-//! time. A member that restarts has forgotten whom it heard, and votes for nobody for one election timeout.
+//! A leader with a **lease** grants barriers immediately. A member that replies to a heartbeat does not vote for one
+//! election timeout, unless the leader requests the election. The lease lasts half an election timeout from the time at
+//! which the leader *sent* a heartbeat that a quorum acknowledged. No other leader can be elected in that time, even if
+//! one member's clock runs twice as fast as another's, which is far beyond real clock drift.
+//!
+//! A leader that transfers leadership has no lease for the rest of its term, because the successor may start an
+//! election at any time. A member that restarts has forgotten its heartbeat replies, so it does not vote for one
+//! election timeout.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -23,35 +28,35 @@ use super::message::Body;
 use super::output::{ReadDone, ReadId};
 use super::state::State;
 
-/// LIMIT: heartbeats whose time is remembered until a quorum answers.
+/// LIMIT: Maximum number of heartbeats whose send time is kept until a quorum acknowledges them.
 const UNANSWERED_MAX: usize = 256;
 
-/// Who waits for a barrier.
+/// The origin of a read barrier.
 #[derive(Clone, Copy, Debug)]
 enum Asker {
     /// This member's driver.
     Own(ReadId),
-    /// A follower, for all barriers of that life up to this number.
+    /// A follower. The request covers all barriers of that incarnation up to the number `read`.
     Follower { member: MemberId, life: u64, read: u64 },
 }
 
-/// A leader's read barriers.
+/// A leader's pending read barriers and lease state.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     waiting: Vec<Asker>,
     round: Option<Round>,
-    /// Number of the latest heartbeat.
+    /// The number of the latest heartbeat.
     pub(super) latest: u64,
-    /// When heartbeats were sent that no quorum has answered yet, by number.
+    /// The number and send time of each heartbeat that a quorum has not acknowledged yet.
     sent: VecDeque<(u64, Duration)>,
-    /// When the last one was sent that a quorum has answered.
+    /// The send time of the latest heartbeat that a quorum has acknowledged.
     confirmed: Option<Duration>,
 }
 
 #[derive(Debug)]
 struct Round {
     index: Index,
-    /// The heartbeat that a quorum must answer.
+    /// The number of the heartbeat that a quorum must acknowledge.
     heartbeat: u64,
     askers: Vec<Asker>,
 }
@@ -61,7 +66,7 @@ impl Reads {
         self.waiting.len() + self.round.as_ref().map_or(0, |round| round.askers.len())
     }
 
-    /// This member's barriers: leadership is lost.
+    /// Returns the IDs of this member's own barriers, which fail when it loses leadership.
     pub(super) fn into_ids(self) -> impl Iterator<Item = ReadId> {
         let all = self.round.into_iter().flat_map(|round| round.askers).chain(self.waiting);
         all.filter_map(|asker| match asker {
@@ -71,24 +76,24 @@ impl Reads {
     }
 }
 
-/// A follower's barriers.
+/// The read barriers that a follower has forwarded to the leader.
 #[derive(Debug, Default)]
 pub(super) struct Forwarded {
-    /// An answer to an earlier run of this member must not be taken for one to this.
+    /// Identifies this run of the member, so that it ignores replies to requests from before a restart.
     pub(super) life: u64,
-    /// In the order of their numbers.
+    /// The pending barriers in ascending order.
     waiting: VecDeque<ReadId>,
-    /// The latest that the leader was asked for, and when.
+    /// The number of the latest barrier that was sent to the leader.
     asked: u64,
     asked_at: Duration,
 }
 
 impl Raft {
-    /// Asks for a read barrier, on the leader or on a follower that knows one. The answer comes in [`super::Output::reads`]; barriers asked for
-    /// between two outputs share a round.
+    /// Requests a read barrier on the leader, or on a follower that knows the leader. The outcome appears in
+    /// [`super::Output::reads`]. Barriers requested between two outputs share one round.
     ///
     /// # Errors
-    /// No leader is known, or too many barriers wait.
+    /// Fails if no leader is known or too many barriers are pending.
     pub fn read_barrier(&mut self) -> Result<ReadId, Refused> {
         let waiting = match &self.state {
             State::Leader(lead) => lead.reads.count(),
@@ -107,7 +112,7 @@ impl Raft {
         Ok(id)
     }
 
-    /// Asks the leader for barriers that it was not asked for yet, and again for those that it should have granted by now.
+    /// Sends a `ReadIndex` request to the leader if there are new barriers or the previous request has timed out.
     pub(super) fn forward_reads(&mut self) {
         let (Some(leader), Some(ReadId(last))) = (self.state.leader(), self.forwarded.waiting.back().copied()) else {
             return;
@@ -119,23 +124,23 @@ impl Raft {
         }
     }
 
-    /// The leader that a follower's barriers were asked of is no longer followed.
+    /// Fails all forwarded barriers, because this member no longer follows the leader to which it sent them.
     pub(super) fn lose_forwarded_reads(&mut self) {
         let lost = self.forwarded.waiting.drain(..).map(|id| ReadDone { id, index: None });
         self.reads_done.extend(lost);
     }
 
-    /// A follower's question.
+    /// Handles a follower's `ReadIndex` request.
     pub(super) fn on_read_index(&mut self, member: MemberId, life: u64, read: u64) {
         let max = self.config.reads_max;
         let State::Leader(lead) = &mut self.state else { return };
-        // Beyond the bound it goes unanswered, and is asked again.
+        // A request over the limit is dropped, and the follower resends it later.
         if lead.reads.count() < max {
             lead.reads.waiting.push(Asker::Follower { member, life, read });
         }
     }
 
-    /// The leader's answer.
+    /// Handles the leader's reply to a `ReadIndex` request.
     pub(super) fn on_read_granted(&mut self, from: MemberId, life: u64, read: u64, index: Index) {
         if self.state.leader() != Some(from) || life != self.forwarded.life {
             return;
@@ -145,7 +150,7 @@ impl Raft {
         }
     }
 
-    /// Starts a round for those who wait, unless one is under way.
+    /// Starts a round for the waiting barriers, unless a round is already in flight.
     pub(super) fn start_read_round(&mut self) {
         let State::Leader(lead) = &mut self.state else { return self.forward_reads() };
         if lead.reads.waiting.is_empty() || lead.reads.round.is_some() || self.commit < lead.noop {
@@ -161,7 +166,8 @@ impl Raft {
         lead.reads.round = Some(Round { index: self.commit, heartbeat: lead.reads.latest, askers });
     }
 
-    /// Until when nobody else can lead, by this member's clock; `None` where it does not lead or has no lease.
+    /// Returns the time, on this member's clock, until which no other member can become leader. Returns `None` if this
+    /// member is not the leader or has no lease.
     pub fn lease_until(&self) -> Option<Duration> {
         match &self.state {
             State::Leader(lead) if self.config.leases && !lead.handed_over && self.commit >= lead.noop => {
@@ -180,7 +186,8 @@ impl Raft {
         }
     }
 
-    /// Notes what a quorum has answered, and grants the round under way if that is enough.
+    /// Extends the lease to the latest heartbeat that a quorum has acknowledged, and grants the in-flight round if that
+    /// heartbeat confirms it.
     pub(super) fn finish_read_round(&mut self) {
         let own = self.config.id;
         let members = &self.members.latest().1;
@@ -199,7 +206,7 @@ impl Raft {
         }
     }
 
-    /// A follower's answer to a heartbeat.
+    /// Handles a follower's reply to a heartbeat.
     pub(super) fn on_heartbeat_reply(&mut self, from: MemberId, round: u64) {
         let patience = self.config.heartbeat_interval * 2;
         let State::Leader(lead) = &mut self.state else { return };
@@ -209,7 +216,7 @@ impl Raft {
         self.finish_read_round();
     }
 
-    /// Shows every member that the leader lives, and what is committed.
+    /// Sends a heartbeat with the commit index to every other member, and repeats pending snapshot offers.
     pub(super) fn beat(&mut self) {
         let State::Leader(lead) = &mut self.state else { return };
         lead.beat_due = self.now + self.config.heartbeat_interval;

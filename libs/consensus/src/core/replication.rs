@@ -1,4 +1,4 @@
-//! The leader's side of replication: what goes to whom, what the answers mean, what is committed.
+//! The leader's side of log replication: sending appends, handling their replies and advancing the commit index.
 
 use super::Raft;
 use super::id::{EntryId, Index, MemberId};
@@ -9,7 +9,7 @@ use super::rollback::PROBE_AGAIN;
 use super::state::State;
 
 impl Raft {
-    /// Makes up what each follower is to get now.
+    /// Queues the appends, snapshot offers and commit updates that each follower needs now.
     pub(super) fn replicate<L: ReadLog>(&mut self, disk: &L) -> Result<(), L::Error> {
         let State::Leader(lead) = &mut self.state else { return Ok(()) };
         let last = self.log.last().index;
@@ -37,7 +37,7 @@ impl Raft {
                 let prev = EntryId { term, index: before };
                 messages.push((*member, Body::Append { prev, entries, commit: self.commit }));
             }
-            // Nothing to send, but something to tell.
+            // If no append carried the new commit index, send it in a heartbeat.
             let commit = self.commit.min(progress.matched);
             if commit > progress.commit_told {
                 progress.commit_told = commit;
@@ -55,7 +55,7 @@ impl Raft {
         let State::Leader(lead) = &mut self.state else { return };
         let Some(progress) = lead.progress.get_mut(&from) else { return };
         if matched > last {
-            // A member cannot have more of this leader's log than there is.
+            // Ignore the invalid reply: a follower cannot match beyond the end of the leader's log.
             return;
         }
         progress.appended(matched, now, cut);
@@ -74,8 +74,8 @@ impl Raft {
         }
     }
 
-    /// Commits what a quorum has persisted, if that is of the leader's own term: entries of earlier terms are committed with it, never
-    /// by counting (Raft §5.4.2).
+    /// Commits the highest entry that a quorum has persisted, if that entry is from the leader's own term. Entries of
+    /// earlier terms are committed only indirectly, never by counting replicas (Raft §5.4.2).
     pub(super) fn advance_commit(&mut self) {
         let own = self.config.id;
         let State::Leader(lead) = &mut self.state else { return };

@@ -1,38 +1,40 @@
-//! What a member has when it starts.
+//! The persistent state from which a member starts.
 
 use super::entry::{Entry, Payload};
 use super::id::{EntryId, Index, MemberId, Term};
 use super::log::Terms;
 use super::membership::{History, Membership};
 
-/// What must be durable before a member says anything that rests on it.
+/// The term and vote, which must be durable before a member sends any message that depends on them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HardState {
-    /// The latest term the member knows.
+    /// The member's current term.
     pub term: Term,
-    /// Who got its vote in that term.
+    /// The candidate for which the member voted in that term.
     pub vote: Option<MemberId>,
 }
 
-/// A place in the log up to which the state is durable without the log: that of a snapshot, or of the beginning.
+/// The log position and membership of a snapshot. The state up to this position is durable without the log. A new group
+/// starts with the mark of an empty state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotMark {
-    /// The last entry whose effects are in it.
+    /// The last entry whose effects the snapshot includes.
     pub last: EntryId,
-    /// The membership after that entry.
+    /// The membership as of that entry.
     pub members: Membership,
 }
 
 impl SnapshotMark {
-    /// The beginning of a group: an empty state, agreed on by all its first members.
+    /// Returns the mark of a new group's empty state. All initial members must use the same membership.
     pub fn beginning(members: Membership) -> Self {
         Self { last: EntryId::ZERO, members }
     }
 }
 
-/// What a member finds on its disk when it starts: hard state, snapshot mark, how far its state machine is, and its log.
+/// The state that a member reads from disk at startup: its hard state, snapshot mark, applied index and log.
 ///
-/// Built with [`Restored::new`], then [`Restored::entry`] for each entry of the log in order. Entries are not kept, only their terms and memberships.
+/// Create it with [`RestoredState::new`], and then call [`RestoredState::push_entry`] for each log entry in order. Only
+/// the terms and memberships of the entries are kept.
 #[derive(Debug)]
 pub struct Restored {
     pub(super) hard: HardState,
@@ -42,63 +44,69 @@ pub struct Restored {
     pub(super) members: History,
 }
 
-/// What a found state is refused for. Each means lost or foreign data: the member must not start with it.
+/// An inconsistency in the restored state. Each variant means that data is lost or belongs to another history, so the
+/// member must not start.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
-    /// The log does not reach back to the snapshot.
-    #[error("the log begins after entry {cut}, but the snapshot ends at {mark}: the entries between are lost")]
+    /// The log starts after the end of the snapshot.
+    #[error("the log starts after entry {cut}, but the snapshot ends at entry {mark}: the entries between are lost")]
     CutAfterMark {
-        /// Last entry cut off.
+        /// The last compacted entry.
         cut: EntryId,
-        /// Last entry of the snapshot.
+        /// The last entry of the snapshot.
         mark: EntryId,
     },
-    /// Applied entries are missing in the log.
-    #[error("the state has entry {applied} applied, but the log ends at {last}: persisted entries are lost")]
+    /// The log ends before the last applied entry.
+    #[error(
+        "the state machine has applied entry {applied}, but the log ends at entry {last}: persisted entries are lost"
+    )]
     AppliedAfterLog {
-        /// Last applied entry.
+        /// The last applied index.
         applied: Index,
-        /// Last entry of the log.
+        /// The last entry of the log.
         last: EntryId,
     },
-    /// The state is behind what the log can bring back.
-    #[error("the state has only entry {applied} applied, but the log begins after {cut}: the entries between are lost")]
+    /// The log starts after the last applied entry, so it cannot bring the state machine up to date.
+    #[error("the last applied entry is {applied}, but the log starts after entry {cut}: the entries between are lost")]
     AppliedBeforeCut {
-        /// Last applied entry.
+        /// The last applied index.
         applied: Index,
-        /// Last entry cut off.
+        /// The last compacted entry.
         cut: EntryId,
     },
-    /// Not the next entry.
-    #[error("entry {found} follows entry {last} in the log: indexes must have no gaps and terms must not go back")]
+    /// An entry skips an index or has a lower term than its predecessor.
+    #[error("entry {found} follows entry {last} in the log: indexes must be contiguous and terms must not decrease")]
     Order {
-        /// The entry before.
+        /// The preceding entry.
         last: EntryId,
-        /// The entry found.
+        /// The out-of-order entry.
         found: EntryId,
     },
-    /// Log and snapshot are not of one history.
-    #[error("the log has term {log:?} where the snapshot ends with {mark}: they are not of one history")]
+    /// The log does not contain the last entry of the snapshot, so the two belong to different histories.
+    #[error(
+        "the log does not match the snapshot: the snapshot ends at entry {mark}, but the log has term {log:?} there"
+    )]
     Mark {
-        /// The log's term at that place, if it reaches there.
+        /// The log's term at the snapshot's last index, if the log reaches that index.
         log: Option<Term>,
-        /// Last entry of the snapshot.
+        /// The last entry of the snapshot.
         mark: EntryId,
     },
 }
 
 impl Restored {
-    /// A state without its log: `applied` is the last entry in the state machine, `cut` the last one that was cut off the log
-    /// ([`EntryId::ZERO`] if none was). `mark` of a new member is [`SnapshotMark::beginning`].
+    /// Creates a restored state with an empty log. `applied` is the last index that the state machine has applied, and
+    /// `compacted` is the last entry removed by compaction, or [`EntryId::ZERO`] if there is none. A new member passes
+    /// [`SnapshotMark::initial`] as `mark`.
     pub fn new(hard: HardState, mark: SnapshotMark, applied: Index, cut: EntryId) -> Self {
         let members = History::new(mark.last.index, mark.members.clone());
         Self { hard, mark, applied, terms: Terms::new(cut), members }
     }
 
-    /// The next entry found in the log.
+    /// Adds the next entry read from the log.
     ///
     /// # Errors
-    /// It does not follow the one before.
+    /// [`RestoreError::OutOfOrder`] if the entry does not follow the previous one.
     pub fn entry(&mut self, entry: &Entry) -> Result<(), RestoreError> {
         let last = self.terms.last();
         if entry.id.index != last.index.next() || entry.id.term < last.term {
@@ -113,7 +121,7 @@ impl Restored {
         Ok(())
     }
 
-    /// The last entry found so far.
+    /// Returns the last entry added so far.
     pub fn last(&self) -> EntryId {
         self.terms.last()
     }
@@ -172,9 +180,9 @@ mod tests {
         };
         check(restored(EntryId::ZERO, 3, EntryId::new(1, 3), &[]), "the entries between are lost");
         check(restored(EntryId::ZERO, 3, EntryId::ZERO, &[(1, 1)]), "persisted entries are lost");
-        check(restored(EntryId::new(2, 5), 2, EntryId::new(1, 3), &[(2, 4), (2, 5)]), "only entry 2 applied");
-        check(restored(EntryId::new(2, 5), 5, EntryId::new(1, 3), &[(1, 4), (1, 5)]), "not of one history");
-        check(restored(EntryId::new(2, 5), 4, EntryId::new(1, 3), &[(1, 4)]), "not of one history");
+        check(restored(EntryId::new(2, 5), 2, EntryId::new(1, 3), &[(2, 4), (2, 5)]), "the last applied entry is 2,");
+        check(restored(EntryId::new(2, 5), 5, EntryId::new(1, 3), &[(1, 4), (1, 5)]), "does not match the snapshot");
+        check(restored(EntryId::new(2, 5), 4, EntryId::new(1, 3), &[(1, 4)]), "does not match the snapshot");
     }
 
     #[test]

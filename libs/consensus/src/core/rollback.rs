@@ -1,14 +1,15 @@
 //! Protection against members that start on an older copy of their files.
 //!
-//! Raft assumes that a member never forgets an entry or a vote. A member cannot tell by itself that it has, so every
-//! start is treated as a possible rollback:
+//! Raft assumes that a member never forgets an entry or a vote. A member cannot detect such a loss by itself, so it
+//! treats every start as a possible rollback:
 //!
-//! - The member supports no candidate until all other voters have reported, or [`REPORT_WAIT`] has passed. Then it
-//!   prefers the most complete log among the reports.
-//! - It never supports a candidate whose log ends before an entry that any member has reported as committed.
-//! - It does not vote in a term that another member had reached. If a voter has not reported, it skips many terms.
-//! - It applies only entries that it has compared with the leader's log in this run. If the leader assumes more, the
-//!   member makes the leader probe its log again.
+//! - The member votes for no candidate until all other voters have reported, or [`REPORT_WAIT`] has passed. Then it
+//!   prefers the most up-to-date log among the reports.
+//! - It never votes for a candidate whose log ends before an entry that any member has reported as committed.
+//! - It does not vote in a term that another member had already reached. If a voter has not reported, the member skips
+//!   many terms.
+//! - It applies only entries that it has compared with the leader's log in this run. If the leader assumes a higher
+//!   match index, the member makes the leader probe its log again.
 //! - If a leader's log contradicts a committed entry, the member accepts nothing and records a [`Conflict`].
 
 use std::collections::BTreeMap;
@@ -17,11 +18,11 @@ use std::time::Duration;
 use super::Raft;
 use super::id::{EntryId, Index, MemberId, Term};
 
-/// How long a member that has started waits for the reports of all other voters.
+/// How long a member waits after startup for the reports of all other voters.
 pub const REPORT_WAIT: Duration = Duration::from_secs(5);
-/// The least number of terms that a member skips if it cannot know in which terms it has voted.
+/// Minimum number of terms that a member skips if it cannot know in which terms it has voted.
 const TERMS_SKIPPED_MIN: u64 = 1_000;
-/// The `at` of an `AppendRefused` that asks the leader to forget how much of the log the sender has.
+/// The `prev_index` of an `AppendRejected` that asks the leader to reset the sender's match index.
 pub(super) const PROBE_AGAIN: Index = Index(u64::MAX);
 
 /// A member's description of its own state, which the other members request regularly.
@@ -29,16 +30,16 @@ pub(super) const PROBE_AGAIN: Index = Index(u64::MAX);
 pub struct Report {
     /// The member's current term.
     pub term: Term,
-    /// The last entry of its log.
+    /// The last entry of the member's log.
     pub last: EntryId,
-    /// The last entry that it has applied, which is therefore committed.
+    /// The last entry that the member has applied, which is therefore committed.
     pub applied: EntryId,
 }
 
 /// Evidence that a leader's log lacks entries that this member knows to be committed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Conflict {
-    /// The leader.
+    /// The leader that sent the conflicting entry.
     pub leader: MemberId,
     /// The leader's entry that contradicts this member's log.
     pub entry: EntryId,
@@ -46,16 +47,16 @@ pub struct Conflict {
     pub commit: Index,
 }
 
-/// The state of the protection.
+/// The state of the rollback protection.
 #[derive(Debug, Default)]
 pub(super) struct Guard {
     /// The latest entry that any member is known to have committed.
     floor: EntryId,
-    /// The member may have voted in all terms up to this one.
+    /// The member may have voted in any term up to and including this one.
     pub(super) spent: Term,
-    /// The log is known to equal the current leader's up to this index.
+    /// The log is known to match the current leader's up to this index.
     pub(super) verified: Index,
-    /// Present from the start until the member leads or has caught up with a leader.
+    /// Present from startup until the member becomes leader or has caught up with a leader.
     starting: Option<Starting>,
     conflict: Option<Conflict>,
 }
@@ -63,13 +64,13 @@ pub(super) struct Guard {
 #[derive(Debug)]
 struct Starting {
     since: Duration,
-    /// The last entry of each member that has reported; zero once the member is unreachable.
+    /// The last log entry of each member that has reported, or zero once that member is unreachable.
     logs: BTreeMap<MemberId, EntryId>,
     skipped_terms: bool,
 }
 
 impl Raft {
-    /// Makes this member wait for reports before it takes part in elections. The driver calls this once, at the start.
+    /// Makes this member wait for reports before it takes part in elections. The driver calls this once, at startup.
     ///
     /// `applied` is an entry that this member had applied before it stopped, and `floor` is the last value of
     /// [`Raft::committed_floor`]. Both may be out of date.
@@ -81,7 +82,7 @@ impl Raft {
         self.guard.starting = Some(Starting { since: self.now, logs: BTreeMap::new(), skipped_terms: false });
     }
 
-    /// Takes the report of another member.
+    /// Handles the report of another member.
     pub fn peer_reported(&mut self, from: MemberId, report: Report) {
         if report.applied.index > self.commit {
             self.guard.floor = self.guard.floor.max(report.applied);
@@ -95,7 +96,7 @@ impl Raft {
         }
     }
 
-    /// Notes that another member does not answer, so that no election waits for it.
+    /// Records that another member is unreachable, so that no election waits for it.
     pub fn peer_unreachable(&mut self, member: MemberId) {
         if let Some(last) = self.guard.starting.as_mut().and_then(|starting| starting.logs.get_mut(&member)) {
             *last = EntryId::ZERO;
@@ -112,7 +113,8 @@ impl Raft {
         self.guard.conflict
     }
 
-    /// Returns whether this member may vote for a log that ends with `last`, which may be its own.
+    /// Returns whether this member may vote for a candidate whose log ends at `last`. The candidate may be the member
+    /// itself.
     pub(super) fn may_support(&self, last: EntryId) -> bool {
         if last < self.guard.floor {
             return false;
@@ -120,7 +122,7 @@ impl Raft {
         let Some(starting) = &self.guard.starting else { return true };
         let age = self.now.saturating_sub(starting.since);
         let is_best = starting.logs.iter().all(|(id, other)| last >= *other || !self.members().is_voter(*id));
-        // The preference ends, because the member with the best log may be unable to win.
+        // The preference expires, because the member with the most up-to-date log may be unable to win.
         age >= 2 * REPORT_WAIT || is_best && (age >= REPORT_WAIT || self.all_reported(starting))
     }
 
@@ -128,7 +130,8 @@ impl Raft {
         self.members().voters().iter().all(|voter| *voter == self.config.id || starting.logs.contains_key(voter))
     }
 
-    /// Moves to a far later term, once, if a voter that may know of later terms has not reported.
+    /// Jumps to a much later term if a voter that may know of later terms has not reported. This happens at most once
+    /// per run.
     pub(super) fn skip_unknown_terms(&mut self) {
         let Some(starting) = &self.guard.starting else { return };
         if starting.skipped_terms || self.all_reported(starting) {
@@ -140,7 +143,7 @@ impl Raft {
         self.follow(term, None);
     }
 
-    /// Ends the wait for reports: this member leads, or has the committed log of the current leader.
+    /// Ends the wait for reports, because this member is the leader or has the current leader's committed log.
     pub(super) fn end_start(&mut self) {
         if self.guard.starting.take().is_some() {
             self.guard.spent = self.guard.spent.max(self.hard.term);

@@ -1,4 +1,4 @@
-//! Members that start on an older copy of their disk.
+//! Tests of members that start on an older copy of their disk.
 
 use super::test_support::{Disk, ELECTION, Group};
 use super::*;
@@ -20,7 +20,8 @@ fn report(group: &mut Group, from: u64, to: u64) {
     group.raft(to).peer_reported(MemberId(from), report);
 }
 
-/// Member 1 has committed "a" and "b" and is cut off. Members 2 and 3 were restored from copies that lack "b".
+/// Returns a group in which member 1 has committed "a" and "b" and is partitioned. Members 2 and 3 were restored from
+/// copies that lack "b".
 fn majority_restored() -> Group {
     let mut group = Group::led_by_one(3);
     group.propose(1, "a");
@@ -72,7 +73,7 @@ fn an_older_majority_waits_for_the_member_with_the_newer_log_and_is_repaired_by_
     assert!(!group.leads(2) && !group.leads(3));
     report(&mut group, 1, 2);
     report(&mut group, 1, 3);
-    // The report alone keeps them from electing each other, however long it takes.
+    // The report of member 1 is enough to prevent members 2 and 3 from electing each other indefinitely.
     group.pass(3 * REPORT_WAIT);
     assert!(!group.leads(2) && !group.leads(3));
     group.cut_off.clear();
@@ -92,7 +93,7 @@ fn a_member_keeps_its_committed_entries_if_an_older_majority_went_on_without_it(
     let other = Entry { id: EntryId::new(term.0 + 1, prev.index.0 + 1), payload: Payload::Noop };
     let body = Body::Append { prev, entries: vec![other.clone()], commit: other.id.index };
     newer.raft.step(Message { from: MemberId(2), term: term.next(), body });
-    assert_eq!(newer.turn(), [], "it acknowledges nothing");
+    assert_eq!(newer.turn(), [], "conflicting entries must not be acknowledged");
     assert_eq!(newer.raft.conflict().map(|conflict| conflict.entry), Some(other.id));
     assert_eq!(newer.disk.entries, before);
 }

@@ -1,4 +1,4 @@
-//! A group of one: what every laptop runs.
+//! Tests of a single-member group, which is the default on a developer's machine.
 
 use std::time::Duration;
 
@@ -12,15 +12,15 @@ fn start(disk: Disk, config: Config) -> Peer {
     Peer::start(config, disk, mark, Index::ZERO, Duration::ZERO)
 }
 
-/// A member that does not lead yet.
+/// Returns a new member that is not the leader yet.
 fn new() -> Peer {
     start(Disk::default(), Config::of(MemberId(7), 1))
 }
 
-/// A member that leads.
+/// Returns a new member that has won its election.
 fn leader() -> Peer {
     let mut peer = new();
-    assert!(peer.turn().is_empty(), "there is nobody to talk to");
+    assert!(peer.turn().is_empty(), "a sole member should send no messages");
     peer
 }
 
@@ -31,12 +31,12 @@ fn it_leads_at_once_and_commits_what_it_has_persisted() {
     peer.turn();
     assert_eq!(peer.raft.role(), Role::Leader { term: Term(1), noop: Index(1) });
     assert_eq!(peer.applied, [Entry { id: EntryId::new(1, 1), payload: Payload::Noop }]);
-    assert_eq!(peer.raft.next_due(), None, "a leader alone never needs to wake up");
+    assert_eq!(peer.raft.next_due(), None, "a leader without followers needs no timer");
 
     let ids = ["one", "two"].map(|text| peer.raft.propose(Bytes::from(text)).unwrap());
     let output = peer.raft.output(&peer.disk).unwrap();
-    assert_eq!(output.append.len(), 2, "two proposals, one write");
-    assert!(peer.raft.take_committed(usize::MAX, &peer.disk).unwrap().is_empty(), "not before it is persisted");
+    assert_eq!(output.append.len(), 2, "both proposals should share one write");
+    assert!(peer.raft.take_committed(usize::MAX, &peer.disk).unwrap().is_empty(), "not persisted yet");
     peer.disk.write(&output);
     peer.raft.persisted(output.number);
     let applied = peer.raft.take_committed(usize::MAX, &peer.disk).unwrap();
@@ -62,10 +62,10 @@ fn proposals_are_bounded_by_what_waits() {
     let mut peer = start(Disk::default(), Config { uncommitted_bytes_max: 100, ..Config::of(MemberId(7), 1) });
     assert_eq!(peer.raft.propose(Bytes::new()), Err(Refused::NotLeader { leader: None }));
     peer.turn();
-    peer.raft.propose(Bytes::from(vec![0; 1000])).expect("one that is too large is taken alone");
+    peer.raft.propose(Bytes::from(vec![0; 1000])).expect("a single oversized proposal should be accepted");
     assert!(matches!(peer.raft.propose(Bytes::new()), Err(Refused::Uncommitted { max: 100, .. })));
     peer.turn();
-    peer.raft.propose(Bytes::new()).expect("there is room again");
+    peer.raft.propose(Bytes::new()).expect("the commit should free capacity");
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn reads_wait_for_the_first_entry_of_the_term_only() {
     peer.raft.persisted(output.number);
     let read = peer.raft.read_barrier().unwrap();
     let output = peer.raft.output(&peer.disk).unwrap();
-    assert!(output.reads.is_empty(), "what predecessors committed is not known yet");
+    assert!(output.reads.is_empty(), "the commit index is unknown until the no-op commits");
     peer.disk.write(&output);
     peer.raft.persisted(output.number);
     let reads = peer.raft.output(&peer.disk).unwrap().reads;
@@ -115,7 +115,7 @@ fn a_snapshot_lets_the_log_be_cut() {
     peer.turn();
     let mark = peer.raft.snapshot_taken(Index(2));
     assert_eq!(mark, SnapshotMark { last: EntryId::new(1, 2), members: Membership::single(MemberId(7)) });
-    assert_eq!(peer.raft.snapshot_taken(Index(1)), mark, "an older one changes nothing");
+    assert_eq!(peer.raft.snapshot_taken(Index(1)), mark, "an older snapshot should be ignored");
     peer.raft.cut_log(Index(2));
     assert_eq!(peer.raft.status().cut, mark.last);
     peer.raft.propose(Bytes::from("two")).unwrap();

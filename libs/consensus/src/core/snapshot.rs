@@ -1,7 +1,9 @@
-//! Snapshots: telling the core that one was taken, cutting the log behind it, and passing it to a member that is too far behind.
+//! Snapshots: recording a new snapshot, compacting the log and catching up a follower that is too far behind.
 //!
-//! The bytes never come here. A leader that lacks the entries a follower needs *offers* its latest snapshot, again with each heartbeat. The
-//! follower's driver fetches it from there at its own pace, beside the state in use, and can resume; when it is whole and verified, the core says whether it is still of use.
+//! The core never handles snapshot data. A leader that has compacted entries that a follower needs *offers* its latest
+//! snapshot, and repeats the offer with each heartbeat. The follower's driver fetches the snapshot at its own pace, can
+//! resume the transfer, and leaves the current state machine untouched. When the snapshot is complete and verified, the
+//! core decides whether it is still needed.
 //!
 //! ```text
 //! leader  --SnapshotOffer-->  follower: Output.fetch --driver fetches--> snapshot_fetched(mark)
@@ -9,8 +11,8 @@
 //!         <----------------------------- Appended { matched: mark } ---------+
 //! ```
 //!
-//! Any snapshot of the group may be installed where it is ahead of what is committed here, whoever offered it, since it
-//! holds committed effects only.
+//! A snapshot contains only committed effects. A follower may therefore install any snapshot of the group that is ahead
+//! of its commit index, regardless of which member offered it.
 
 use super::Raft;
 use super::id::{EntryId, Index, MemberId};
@@ -22,35 +24,34 @@ use super::restore::SnapshotMark;
 use super::state::State;
 
 impl Raft {
-    /// The driver has a durable snapshot up to `last`, and can pass it (or a later one) to others. Returns its mark, to be stored with it.
+    /// Records that the driver has a durable snapshot up to `last`, and can serve it or a later one to other members.
+    /// Returns the mark to store with the snapshot.
     pub fn snapshot_taken(&mut self, last: Index) -> SnapshotMark {
         assert!(
             last <= self.given_out,
-            "a snapshot at {last} has applied entries only, and {} was given out last",
+            "a snapshot at index {last} must not be ahead of the last applied index {}",
             self.given_out
         );
         if last > self.mark.last.index {
-            let term = self
-                .log
-                .term_at(last)
-                .expect("the log is cut behind snapshots only, so it has the term of a later place");
+            let term = self.log.term_at(last).expect("the log contains all entries after the latest snapshot");
             self.mark = SnapshotMark { last: EntryId { term, index: last }, members: self.members.at(last).clone() };
             self.members.forget_before(last);
         }
         self.mark.clone()
     }
 
-    /// The latest snapshot here.
+    /// Returns the mark of this member's latest snapshot.
     pub fn snapshot(&self) -> &SnapshotMark {
         &self.mark
     }
 
-    /// The last entry that no follower will need: each has it, or fetches a snapshot with it. At most the last of the latest snapshot.
+    /// Returns the highest index up to which the log can be compacted without affecting a follower. Each follower
+    /// either has that entry or is fetching a snapshot that includes it. The result never exceeds the latest snapshot.
     pub fn needless(&self) -> Index {
         self.needless_for(|_| true)
     }
 
-    /// Returns the last entry that none of the followers selected by `counts` will need.
+    /// Returns the [compaction limit](Raft::compaction_limit) for only the followers that `filter` selects.
     pub fn needless_for(&self, counts: impl Fn(MemberId) -> bool) -> Index {
         let latest = self.mark.last.index;
         let State::Leader(lead) = &self.state else { return latest };
@@ -62,11 +63,12 @@ impl Raft {
         followers.map(|(_, progress)| has(progress)).fold(latest, Index::min).max(self.log.cut().index)
     }
 
-    /// The driver is about to remove the entries up to `last`; from here on the core asks for later ones only. At most what the latest snapshot holds.
+    /// Records that the driver is about to remove the entries up to `last`, so that the core no longer reads them.
+    /// `last` must not exceed the latest snapshot.
     pub fn cut_log(&mut self, last: Index) {
         assert!(
             last <= self.mark.last.index,
-            "the log is cut at {last}, behind the snapshot at {}",
+            "cannot compact the log to index {last}, beyond the snapshot at index {}",
             self.mark.last.index
         );
         self.log.cut_to(last);
@@ -86,7 +88,8 @@ impl Raft {
         }
     }
 
-    /// Whether the log holds all that the snapshot does; then that much of it is committed.
+    /// Returns whether this member already has every entry of the snapshot. If the log contains the snapshot's last
+    /// entry, this also advances the commit index to that entry.
     fn has_no_use_for(&mut self, mark: &SnapshotMark) -> bool {
         if self.log.contains(mark.last) {
             self.learn_commit(mark.last.index);
@@ -94,21 +97,22 @@ impl Raft {
         mark.last.index <= self.commit
     }
 
-    /// Whether a fetch is under way, or about to be asked for.
+    /// Returns whether a snapshot fetch is in progress or will be requested by the next output.
     pub fn is_fetching(&self) -> bool {
         self.fetching
     }
 
-    /// The fetch that an output asked for failed; the next offer starts another.
+    /// Records that the requested snapshot fetch failed. The next offer starts a new fetch.
     pub fn snapshot_failed(&mut self) {
         self.fetching = false;
     }
 
-    /// A fetched snapshot is whole, verified and durable beside the state in use. Returns whether it is wanted: then the next output installs it; otherwise
-    /// it is to be thrown away.
+    /// Records that a fetched snapshot is complete, verified and durable. Returns `true` if the next output will
+    /// install it, or `false` if the driver must discard it.
     pub fn snapshot_fetched(&mut self, mark: SnapshotMark) -> bool {
         self.fetching = false;
-        // A leader has everything that is committed, and a candidate may soon be one; whoever leads next offers again.
+        // A leader has all committed entries, and a candidate may soon be leader. If the candidate loses, the next
+        // leader offers a snapshot again.
         if !matches!(self.state, State::Follower(_)) || self.has_no_use_for(&mark) {
             return false;
         }

@@ -1,4 +1,4 @@
-//! The parts a member can play, and what each needs to remember.
+//! The volatile state of each Raft role.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use super::id::{Index, MemberId};
 use super::progress::Progress;
 use super::read_index::Reads;
 
-/// The part a member plays.
+/// A member's role and the state that belongs to that role.
 #[derive(Debug)]
 pub(super) enum State {
     Follower(Follower),
@@ -15,58 +15,60 @@ pub(super) enum State {
     Leader(Leader),
 }
 
-/// Follows whoever leads the term.
+/// The state of a follower.
 #[derive(Debug, Default)]
 pub(super) struct Follower {
-    /// The leader, once heard from, and when that was last.
+    /// The leader of the current term, if known, and the time of its last message.
     pub(super) leader: Option<(MemberId, Duration)>,
 }
 
-/// Asks for votes.
+/// The state of a candidate.
 #[derive(Debug)]
 pub(super) struct Candidate {
     pub(super) stage: Stage,
-    /// Answers so far.
+    /// The votes received so far, and whether each was granted.
     pub(super) votes: BTreeMap<MemberId, bool>,
 }
 
-/// How far an election is.
+/// The stage of an election.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Stage {
-    /// Asks who would vote for it, in the term after the present one.
+    /// The candidate requests pre-votes for the next term.
     PreVote,
-    /// Asks for votes in its term. Its own counts once the output of this number is persisted.
+    /// The candidate requests votes in its current term. Its own vote counts once output `own_vote_output` is
+    /// persisted.
     Vote { own_vote_in: u64 },
 }
 
-/// Leads.
+/// The state of a leader.
 #[derive(Debug)]
 pub(super) struct Leader {
-    /// The no-op at the start of its term.
+    /// The index of the no-op entry that starts the leader's term.
     pub(super) noop: Index,
-    /// All other members.
+    /// The replication progress of every other member.
     pub(super) progress: BTreeMap<MemberId, Progress>,
     pub(super) reads: Reads,
     pub(super) beat_due: Duration,
     pub(super) quorum_due: Duration,
     pub(super) transfer: Option<Transfer>,
-    /// Some member was told to start an election; it may do so at any time in this term.
+    /// Whether the leader has sent `TimeoutNow` in this term. The recipient may start an election at any later time, so
+    /// the leader can no longer hold a lease.
     pub(super) handed_over: bool,
-    /// Its own proposals not yet committed.
+    /// The leader's own proposals that are not committed yet.
     pub(super) uncommitted: Uncommitted,
 }
 
-/// Leadership on its way to another member.
+/// A leadership transfer in progress.
 #[derive(Debug)]
 pub(super) struct Transfer {
     pub(super) to: MemberId,
-    /// When it is given up.
+    /// The time at which the transfer is aborted.
     pub(super) due: Duration,
-    /// The member was told to start an election.
+    /// Whether the leader has sent `TimeoutNow` to the target.
     pub(super) told: bool,
 }
 
-/// Sizes of a leader's proposals that are not committed yet.
+/// The sizes of a leader's uncommitted proposals.
 #[derive(Debug, Default)]
 pub(super) struct Uncommitted {
     sizes: VecDeque<(Index, usize)>,
@@ -87,7 +89,7 @@ impl Uncommitted {
 }
 
 impl State {
-    /// The leader of the term, where it is another member and known.
+    /// Returns the leader of the current term, if it is known and is another member.
     pub(super) fn leader(&self) -> Option<MemberId> {
         match self {
             Self::Follower(Follower { leader }) => leader.map(|(leader, _)| leader),

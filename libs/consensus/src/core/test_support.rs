@@ -1,4 +1,4 @@
-//! A group in one thread: disks that are durable at once unless told, a network that delivers at once unless cut.
+//! A single-threaded test group. By default, disks sync immediately and the network delivers every message immediately.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::*;
 
-/// A log in memory; what it holds is durable.
+/// An in-memory log whose contents count as durable.
 #[derive(Default)]
 pub(super) struct Disk {
     pub(super) hard: HardState,
@@ -37,29 +37,29 @@ impl Disk {
     }
 }
 
-/// A member on its disk.
+/// A member and its disk.
 pub(super) struct Peer {
     pub(super) raft: Raft,
     pub(super) disk: Disk,
-    /// Everything applied.
+    /// All entries that the member has applied.
     pub(super) applied: Vec<Entry>,
-    /// All answers to read barriers.
+    /// The outcomes of all read barriers.
     pub(super) reads: Vec<ReadDone>,
-    /// All snapshots it was asked to fetch.
+    /// All snapshot fetches that the core has requested.
     pub(super) fetches: Vec<Fetch>,
-    /// Outputs are written but not synced while this is set.
+    /// While this is set, outputs are written but not reported as persisted.
     pub(super) disk_hangs: bool,
-    /// The last output written.
+    /// The number of the last output that was written.
     pub(super) written: u64,
 }
 
 impl Peer {
-    /// A member of a new group.
+    /// Creates a member of a new group.
     pub(super) fn new(config: Config, beginning: &Membership) -> Self {
         Self::start(config, Disk::default(), SnapshotMark::beginning(beginning.clone()), Index::ZERO, Duration::ZERO)
     }
 
-    /// A member with what is on its disk.
+    /// Starts a member from the contents of its disk.
     pub(super) fn start(config: Config, disk: Disk, mark: SnapshotMark, applied: Index, now: Duration) -> Self {
         let mut restored = Restored::new(disk.hard, mark, applied, disk.cut);
         disk.entries.iter().for_each(|entry| restored.entry(entry).unwrap());
@@ -68,7 +68,7 @@ impl Peer {
         Self { raft, disk, applied, reads, fetches, disk_hangs: false, written: 0 }
     }
 
-    /// Carries out outputs until there are none; gives the messages to send.
+    /// Executes outputs until none remain, and returns the messages to send.
     pub(super) fn turn(&mut self) -> Vec<Envelope> {
         let mut messages = Vec::new();
         loop {
@@ -90,7 +90,7 @@ impl Peer {
         }
     }
 
-    /// What was applied of clients' data.
+    /// Returns the data payloads that the member has applied.
     pub(super) fn data(&self) -> Vec<&[u8]> {
         self.applied
             .iter()
@@ -102,30 +102,30 @@ impl Peer {
     }
 }
 
-/// Members and the network between them.
+/// The members of a group and the network between them.
 pub(super) struct Group {
     pub(super) peers: BTreeMap<u64, Peer>,
     pub(super) beginning: Membership,
     config: fn(u64) -> Config,
-    /// Members that nobody hears and that hear nobody.
+    /// Members that can neither send nor receive messages.
     pub(super) cut_off: BTreeSet<u64>,
     pub(super) now: Duration,
     under_way: VecDeque<Envelope>,
-    /// All that was delivered.
+    /// The messages that were delivered.
     pub(super) delivered: Vec<Envelope>,
     record: invariants::Record,
 }
 
-/// The election timeout of [`Config::of`].
+/// The election timeout of [`Config::new`].
 pub(super) const ELECTION: Duration = Duration::from_millis(600);
 
 impl Group {
-    /// Members 1 to `count`, all voters, without leases.
+    /// Creates a group of voters with IDs 1 to `count`, with leases disabled.
     pub(super) fn new(count: u64) -> Self {
         Self::with(count, |id| Config { leases: false, ..Config::of(MemberId(id), id) })
     }
 
-    /// The same with these settings.
+    /// Creates a group of voters with IDs 1 to `count`, using `config` to configure each.
     pub(super) fn with(count: u64, config: fn(u64) -> Config) -> Self {
         let beginning = Membership::new((1..=count).map(MemberId), []).unwrap();
         let peers = (1..=count).map(|id| (id, Peer::new(config(id), &beginning))).collect();
@@ -141,7 +141,7 @@ impl Group {
         }
     }
 
-    /// The same, with member 1 leading.
+    /// Creates a group like [`Group::new`] and elects member 1.
     pub(super) fn led_by_one(count: u64) -> Self {
         let mut group = Self::new(count);
         group.elect(1);
@@ -156,7 +156,7 @@ impl Group {
         self.peers.get_mut(&id).unwrap()
     }
 
-    /// So much time passes in silence that `id` seeks election; the others would have waited longer.
+    /// Advances time without delivering messages, so that only the election timer of member `id` expires.
     pub(super) fn lose_patience(&mut self, id: u64) {
         self.now += ELECTION * 2;
         let now = self.now;
@@ -169,18 +169,18 @@ impl Group {
         self.raft(id).tick(now);
     }
 
-    /// Lets `id` lose patience, and win.
+    /// Makes member `id` start and win an election.
     pub(super) fn elect(&mut self, id: u64) {
         self.lose_patience(id);
         self.settle();
-        assert!(self.leads(id), "member {id} is {:?}", self.raft(id).role());
+        assert!(self.leads(id), "member {id} should be the leader but is {:?}", self.raft(id).role());
     }
 
     pub(super) fn leads(&self, id: u64) -> bool {
         matches!(self.peers[&id].raft.role(), Role::Leader { .. })
     }
 
-    /// Takes the outputs of all members.
+    /// Executes the outputs of all members, queues their messages and checks the safety properties.
     pub(super) fn collect(&mut self) {
         for id in self.peers.keys().copied().collect::<Vec<_>>() {
             let messages = self.peer(id).turn();
@@ -191,7 +191,7 @@ impl Group {
         }
     }
 
-    /// Carries out outputs and delivers messages until nothing happens any more.
+    /// Executes outputs and delivers messages until the group is idle.
     pub(super) fn settle(&mut self) {
         self.collect();
         while self.deliver_next().is_some() {
@@ -199,7 +199,7 @@ impl Group {
         }
     }
 
-    /// Delivers the oldest message, or loses it where a link is cut.
+    /// Delivers the oldest in-flight message, or drops it if its sender or recipient is isolated.
     pub(super) fn deliver_next(&mut self) -> Option<Envelope> {
         let envelope = self.under_way.pop_front()?;
         let (from, to) = (envelope.message.from.0, envelope.to.0);
@@ -210,13 +210,13 @@ impl Group {
         Some(envelope)
     }
 
-    /// Messages under way are lost.
+    /// Drops all in-flight messages.
     pub(super) fn lose_messages(&mut self) {
         self.collect();
         self.under_way.clear();
     }
 
-    /// Lets time pass in small steps.
+    /// Advances time in steps of 50 ms, and runs the group until it is idle after each step.
     pub(super) fn pass(&mut self, time: Duration) {
         let end = self.now + time;
         while self.now < end {
@@ -231,13 +231,13 @@ impl Group {
         self.raft(id).propose(Bytes::from(data)).unwrap()
     }
 
-    /// What was delivered since the last call, of one kind.
+    /// Returns the number of messages that match `kind` and were delivered since the last call.
     pub(super) fn delivered(&mut self, kind: impl Fn(&Body) -> bool) -> usize {
         let delivered = std::mem::take(&mut self.delivered);
         delivered.iter().filter(|envelope| kind(&envelope.message.body)).count()
     }
 
-    /// Starts a member again on what its disk has.
+    /// Restarts a member from the contents of its disk.
     pub(super) fn restart(&mut self, id: u64) {
         let peer = self.peers.remove(&id).unwrap();
         let mark = SnapshotMark::beginning(self.beginning.clone());

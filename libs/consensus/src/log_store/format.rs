@@ -1,7 +1,9 @@
-//! The bytes of a log's files: docs/internals/formats/raft-log.md. Pure; numbers are big-endian.
+//! Encodes and decodes log files, as specified in docs/internals/formats/raft-log.md. This module does no I/O. All
+//! integers are big-endian.
 //!
-//! A file is a [`Header`] and frames. A frame is what one append wrote and one fdatasync made durable: a frame header, records, and a
-//! closing byte. Frames are numbered without gaps through all files, so that a missing or damaged one is noticed as soon as a later one is there.
+//! A file consists of a [`Header`] and frames. A frame is the unit that one append writes and one fdatasync makes
+//! durable, and consists of a frame header, records and a closing byte. Frames are numbered consecutively across all
+//! files, so recovery detects a missing or corrupt frame if any later frame exists.
 
 use bytes::{Buf, BufMut, Bytes};
 use crc_fast::{CrcAlgorithm, Digest};
@@ -12,44 +14,44 @@ use crate::core::{Entry, EntryId, HardState, MemberId, Payload, Term};
 
 const FILE_MAGIC: &[u8; 4] = b"O3RL";
 const VERSION: u8 = 1;
-/// Bytes before the first frame.
+/// Size of the file header in bytes, which is the offset of the first frame.
 pub(super) const HEADER_BYTES: usize = 128;
 const HEADER_USED: usize = 100;
-/// The file starts the log anew: what files before it hold is void.
+/// Marks a file that restarts the log. The contents of all earlier files are obsolete.
 const FLAG_RESET: u8 = 1;
 
 const FRAME_MAGIC: &[u8; 4] = b"O3RF";
-/// Bytes of a frame before its first record.
+/// Size of a frame header in bytes.
 pub(super) const FRAME_HEADER_BYTES: usize = 24;
-/// Bytes of a record before its body.
+/// Size of a record header in bytes.
 pub(super) const RECORD_HEADER_BYTES: usize = 28;
-/// Frames begin at multiples of it.
+/// Frames start at offsets that are multiples of this many bytes.
 pub(super) const ALIGNMENT: usize = 8;
-/// Last byte of a frame. Not zero, so that a write that did not reach its end is told from a complete one.
+/// The last byte of a frame. It is nonzero so that recovery can distinguish an incomplete write from a complete one.
 pub(super) const CLOSING: u8 = 0x5a;
-/// LIMIT: bytes of one frame; a longer length in a header is damage, not a reason to allocate.
+/// LIMIT: Maximum size of a frame in bytes. A larger length in a header is treated as corruption and never allocated.
 pub(super) const FRAME_BYTES_MAX: usize = 128 << 20;
-/// What a disk writes whole or not at all.
+/// Size in bytes of the unit that a disk writes atomically.
 const SECTOR: usize = 512;
 
-/// Record kind of a hard state. Entries have the kind of their payload ([`Payload::kind`]).
+/// The record kind of a hard state. Entry records use the kind of their payload ([`Payload::kind`]).
 const KIND_HARD_STATE: u8 = 0xff;
 
-/// The beginning of a file.
+/// The header of a log file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Header {
     pub identity: Identity,
-    /// Number of the file: 1, 2, 3, … without gaps.
+    /// The file's number. Files are numbered consecutively from 1.
     pub file: u64,
-    /// Number of its first frame.
+    /// The number of the file's first frame.
     pub first_frame: u64,
-    /// The entry before its first.
+    /// The entry that precedes the file's first entry.
     pub previous: EntryId,
-    /// As it stood when the file was made.
+    /// The hard state at the time when the file was created.
     pub hard_state: HardState,
-    /// Mixed into its checksums, so that bytes of users that look like a frame are not taken for one.
+    /// A random value that is mixed into frame and record checksums, so that user data cannot be mistaken for a frame.
     pub salt: u32,
-    /// Whether the log starts anew here.
+    /// Whether this file restarts the log.
     pub reset: bool,
 }
 
@@ -77,25 +79,25 @@ impl Header {
         header
     }
 
-    /// Reads a header; says what is wrong with it otherwise.
+    /// Decodes a header, or returns a description of why it is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
         let Some((used, mut checksum)) =
             bytes.get(..HEADER_USED).and_then(|used| used.split_at_checked(HEADER_USED - 4))
         else {
-            return Err(format!("its header has {} bytes; {HEADER_BYTES} are needed", bytes.len()));
+            return Err(format!("the file header has {} bytes, expected {HEADER_BYTES}", bytes.len()));
         };
         let mut rest = used;
         let mut magic = [0; 4];
         rest.copy_to_slice(&mut magic);
         if &magic != FILE_MAGIC {
-            return Err("it does not begin as a log file does".into());
+            return Err("the file header has the wrong magic number".into());
         }
         let version = rest.get_u8();
         if version != VERSION {
-            return Err(format!("its format has version {version}; this build reads version {VERSION}"));
+            return Err(format!("unsupported format version {version}; this build supports version {VERSION}"));
         }
         if crc32c(used) != checksum.get_u32() {
-            return Err("the checksum of its header is wrong".into());
+            return Err("checksum mismatch in the file header".into());
         }
         let flags = rest.get_u8();
         rest.advance(2);
@@ -117,14 +119,14 @@ impl Header {
     }
 }
 
-/// The beginning of a frame.
+/// The header of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct FrameHeader {
-    /// Its number.
+    /// The frame's sequence number.
     pub number: u64,
-    /// Bytes of the whole frame: this header, records, padding, closing byte.
+    /// Size of the whole frame in bytes, including this header, the records, the padding and the closing byte.
     pub bytes: usize,
-    /// Records in it.
+    /// Number of records in the frame.
     pub records: u32,
 }
 
@@ -137,7 +139,7 @@ impl FrameHeader {
         bytes.put_u32(self.records);
         let checksum = salted(salt, &[&bytes]);
         bytes.put_u32(checksum);
-        bytes.try_into().expect("the fields above have as many bytes as the header")
+        bytes.try_into().expect("the encoded fields have the size of a frame header")
     }
 
     pub fn decode(bytes: &[u8], salt: u32) -> Option<Self> {
@@ -152,16 +154,16 @@ impl FrameHeader {
     }
 }
 
-/// What a record says.
+/// A decoded record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Record {
-    /// Takes the place of the entry at its index and of all after it.
+    /// An entry, which supersedes any earlier-written entries from its index on.
     Entry(Entry),
-    /// Takes the place of the one before.
+    /// A hard state, which supersedes the previous one.
     HardState(HardState),
 }
 
-/// The beginning of a record with a body of `body`.
+/// Encodes the header of a record. Its checksum also covers `body`.
 pub(super) fn record_header(kind: u8, id: EntryId, body: &[u8], salt: u32) -> [u8; RECORD_HEADER_BYTES] {
     let mut bytes = Vec::with_capacity(RECORD_HEADER_BYTES);
     bytes.put_u32(body.len() as u32);
@@ -171,17 +173,20 @@ pub(super) fn record_header(kind: u8, id: EntryId, body: &[u8], salt: u32) -> [u
     bytes.put_u64(id.index.0);
     let checksum = salted(salt, &[&bytes, body]);
     bytes.put_u32(checksum);
-    bytes.try_into().expect("the fields above have as many bytes as the header")
+    bytes.try_into().expect("the encoded fields have the size of a record header")
 }
 
-/// A hard state as a record.
+/// Encodes a hard state as a complete record.
 pub(super) fn hard_state_record(state: HardState, salt: u32) -> Vec<u8> {
     let body = state.vote.map_or(0, |member| member.0).to_be_bytes();
     let id = EntryId { term: state.term, ..EntryId::ZERO };
     [&record_header(KIND_HARD_STATE, id, &body, salt)[..], &body].concat()
 }
 
-/// Reads the record at the beginning of `bytes` and says how long it is. `None`: it is not whole.
+/// Decodes the record at the start of `bytes`, and returns it with its length.
+///
+/// Returns `None` if the record is incomplete or fails its checksum, and an error if the checksum matches but the body
+/// is invalid.
 pub(super) fn decode_record(bytes: &Bytes, salt: u32) -> Option<Result<(Record, usize), String>> {
     let (mut header, after) = bytes.split_at_checked(RECORD_HEADER_BYTES)?;
     let checked = &header[..RECORD_HEADER_BYTES - 4];
@@ -203,11 +208,11 @@ pub(super) fn decode_record(bytes: &Bytes, salt: u32) -> Option<Result<(Record, 
 }
 
 fn hard_state(id: EntryId, mut body: &[u8]) -> Result<HardState, String> {
-    let vote = body.try_get_u64().map_err(|_| "a hard state without a vote".to_owned())?;
+    let vote = body.try_get_u64().map_err(|_| "the hard state record is too short to contain a vote".to_owned())?;
     Ok(HardState { term: id.term, vote: (vote != 0).then_some(MemberId(vote)) })
 }
 
-/// Bytes of padding and closing byte after a frame's header and records.
+/// Returns the number of bytes of padding, including the closing byte, that follow `bytes` bytes of header and records.
 pub(super) fn closing_bytes(bytes: usize) -> usize {
     (bytes + 1).next_multiple_of(ALIGNMENT) - bytes
 }
@@ -219,15 +224,19 @@ fn salted(salt: u32, parts: &[&[u8]]) -> u32 {
     digest.finalize() as u32
 }
 
-/// Whether the bytes of a bad frame can be those of a write that power loss or kill interrupted, over what was zeros before: then at
-/// least one sector, or the end, is still zeros. A frame that is all there but wrong was damaged after it was written.
+/// Returns whether an invalid frame can be a torn write, left by a power loss or a killed process.
 ///
-/// `rest` is the file from the frame's beginning, which lies at `offset`; `header` what its header says, if that much is good.
+/// Frames are written over zeros, so a torn frame still has zeros in at least one sector or at its end. An invalid
+/// frame without such zeros was corrupted after it was written.
+///
+/// `rest` contains the file's bytes from the start of the frame, which is at `offset`. `header` is the frame's header,
+/// if that could be decoded.
 pub(super) fn may_be_torn(rest: &[u8], offset: u64, header: Option<FrameHeader>) -> bool {
     let zeros = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
     let Some(header) = header else {
-        // Header and what follows in its sector are written together, so either is zeros unless the write stopped inside the header. A
-        // header may lie in two sectors, of which either may be the one that was written.
+        // The header and the rest of its sector are written atomically, so a torn header is either all zeros or
+        // followed only by zeros (if the write stopped inside it). A header can also span two sectors, and either of
+        // them may be the unwritten one.
         let (head, after) = rest.split_at(rest.len().min(FRAME_HEADER_BYTES));
         let (first, second) = head.split_at(head.len().min(SECTOR - (offset % SECTOR as u64) as usize));
         return zeros(first) || (!second.is_empty() && zeros(second)) || zeros(after);
@@ -267,7 +276,7 @@ mod tests {
             .join("\n")
     }
 
-    /// The examples of docs/internals/formats/raft-log.md are what this code writes.
+    /// Checks that the examples in docs/internals/formats/raft-log.md match the encoder's output.
     #[test]
     fn the_documented_examples_are_true() {
         let doc = include_str!("../../../../docs/internals/formats/raft-log.md");
@@ -297,7 +306,7 @@ mod tests {
             bytes[at] ^= 1;
             assert!(Header::decode(&bytes).unwrap_err().contains(expected), "{at}");
         };
-        check(0, "does not begin");
+        check(0, "wrong magic number");
         check(4, "version 0");
         check(20, "checksum");
         check(HEADER_USED - 1, "checksum");
@@ -308,16 +317,16 @@ mod tests {
     fn a_header_is_torn_where_any_of_its_sectors_was_not_written() {
         for offset in (0..SECTOR as u64).step_by(ALIGNMENT) {
             let whole = [0xa5; FRAME_HEADER_BYTES + 40];
-            assert!(!may_be_torn(&whole, offset, None), "all there, but wrong");
+            assert!(!may_be_torn(&whole, offset, None), "a fully written but invalid frame is corrupt");
             let end = (SECTOR - offset as usize).min(whole.len());
             let (mut first, mut later) = (whole, whole);
             first[..end].fill(0);
-            assert!(may_be_torn(&first, offset, None), "without the first sector, from {offset} on");
+            assert!(may_be_torn(&first, offset, None), "first sector unwritten, offset {offset}");
             later[end..].fill(0);
-            // A header that lies in the first sector as a whole decodes without the second one.
+            // A header that fits entirely in the first sector can be decoded without the second.
             assert!(
                 end >= FRAME_HEADER_BYTES || may_be_torn(&later, offset, None),
-                "without the second one, from {offset} on"
+                "second sector unwritten, offset {offset}"
             );
         }
     }

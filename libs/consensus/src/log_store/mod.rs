@@ -1,14 +1,21 @@
-//! The log on disk: entries and the hard state in one sequence of files, made durable with one append and one fdatasync per batch.
+//! The durable Raft log. Entries and the hard state share one sequence of segment files, and each batch takes one write
+//! and one fdatasync.
 //!
 //! ```text
 //!  append(hard state, entries) ──▶ one frame ──▶ pwritev ──▶ fdatasync ──▶ durable
-//!  00…1.log  00…2.log  00…3.log ◀─ grows; zeros are written ahead of its frames, so that fdatasync has no block or length to record
-//!  └─ removed whole, oldest first, when all in it lies behind a snapshot
+//!  00…1.log  00…2.log  00…3.log ◀─ active segment, preallocated with zeros
+//!  └─ removed oldest first, once a snapshot covers all of its entries
 //! ```
-//! - A frame is written only after the one before it is durable. So after a crash only the last frame may be incomplete, and it was
-//!   never acknowledged: it is cut. Anything else that does not read is damage and refused: what follows it was acknowledged.
-//! - Entries to be replaced (a follower's, that its leader does not have) go by a new file whose header names the last entry to keep.
-//! - After a failed write or fdatasync nothing is known about the file's end, so the store takes no more appends.
+//!
+//! - The active segment is filled with zeros ahead of its frames, so fdatasync does not have to persist a new block
+//!   allocation or file length.
+//! - A frame is written only after the previous frame is durable. After a crash, only the last frame can be torn. That
+//!   frame was never acknowledged, so recovery truncates it. Any other invalid data is corruption of acknowledged
+//!   entries, and recovery fails.
+//! - To truncate a follower's conflicting entries, the store starts a new segment whose header names the last entry to
+//!   keep.
+//! - After a failed write or fdatasync, the state of the file's tail is unknown, so the store rejects all further
+//!   appends.
 
 mod format;
 #[cfg(test)]
@@ -28,60 +35,61 @@ use crate::core::{Entry, EntryId, HardState, Index, MemberId, Term};
 use format::Header;
 use segment::Segment;
 
-/// What can go wrong with the log. All but [`LogError::Full`] are final: the member stops.
+/// An error of the log store. Every error except [`LogError::Full`] is fatal and stops the member.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// The disk failed.
-    #[error("{attempted} `{}`: {source}", path.display())]
+    /// A disk operation failed.
+    #[error("failed to {attempted} `{}`: {source}", path.display())]
     Io {
-        /// What was being done.
+        /// The operation that failed, as a verb phrase.
         attempted: &'static str,
-        /// To which file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// The cause.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// There is no space for more entries. Nothing was written.
-    #[error("no space left for the log in `{}`", path.display())]
+    /// The disk has no space for more entries. Nothing was written.
+    #[error("no space left on the disk for the Raft log in `{}`", path.display())]
     Full {
-        /// The folder.
+        /// The log directory.
         path: PathBuf,
     },
-    /// Acknowledged entries do not read.
+    /// Acknowledged data is corrupt.
     #[error(
-        "log file `{}` is damaged at byte {offset}: {detail}; keep the files as they are: with other members in the group, remove this \
-         one and add it again under a new id; in a group of one, bring the whole folder back from a copy",
+        "Raft log file `{}` is corrupt at byte {offset}: {detail}; do not modify the files; if the group has other \
+         members, remove this member and add it again under a new ID; otherwise restore the whole data directory \
+         from a backup",
         path.display()
     )]
     Damaged {
-        /// The file.
+        /// The corrupt file.
         path: PathBuf,
-        /// Where.
+        /// The byte offset of the corruption.
         offset: u64,
-        /// What was found.
+        /// A description of the corruption.
         detail: String,
     },
-    /// The files are another group's or member's.
-    #[error("log file `{}` belongs to {found}, not to {expected}", path.display())]
+    /// A file belongs to another group or member.
+    #[error("Raft log file `{}` belongs to {found}, not to {expected}", path.display())]
     Foreign {
-        /// The file.
+        /// The file with the wrong identity.
         path: PathBuf,
-        /// Whose it is.
+        /// The identity in the file's header.
         found: Identity,
-        /// Whose it should be.
+        /// The identity of this member.
         expected: Identity,
     },
-    /// An append failed before.
-    #[error("the log takes no more entries since an append to it failed")]
+    /// An earlier append failed, so the state of the log is unknown.
+    #[error("the Raft log rejects writes because an earlier append failed")]
     Poisoned,
 }
 
-/// Whose log it is.
+/// The group and member that own a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Identity {
-    /// The group.
+    /// The group's ID.
     pub group: [u8; 16],
-    /// The member; not 0.
+    /// The member's ID, which must not be 0.
     pub member: MemberId,
 }
 
@@ -92,12 +100,12 @@ impl std::fmt::Display for Identity {
     }
 }
 
-/// Sizes of files.
+/// The segment and preallocation sizes of a log.
 #[derive(Clone, Copy, Debug)]
 pub struct LogConfig {
-    /// A file ends when the next frame would take it beyond so many bytes.
+    /// Target size of a segment in bytes. The store starts a new segment if the next frame would exceed it.
     pub segment_bytes: u64,
-    /// Zeros are written so many bytes ahead at a time.
+    /// Number of bytes that the store fills with zeros each time that it extends a segment.
     pub zero_ahead_bytes: u64,
 }
 
@@ -107,7 +115,7 @@ impl Default for LogConfig {
     }
 }
 
-/// Where an entry lies.
+/// The term of an entry and the location of its record on disk.
 #[derive(Clone, Copy)]
 struct Slot {
     term: Term,
@@ -116,16 +124,16 @@ struct Slot {
     bytes: u32,
 }
 
-/// The log of one member.
+/// The durable log of one member.
 pub struct LogStore {
     disk: Arc<dyn Disk>,
     rng: Arc<dyn Rng>,
     folder: PathBuf,
     identity: Identity,
     config: LogConfig,
-    /// Oldest first, never empty; the last one grows.
+    /// The segments, oldest first. There is always at least one, and the last receives appends.
     segments: VecDeque<Segment>,
-    /// The entry before the first of `slots`.
+    /// The entry that precedes the first entry of `locations`.
     previous: EntryId,
     slots: VecDeque<Slot>,
     hard_state: HardState,
@@ -134,18 +142,21 @@ pub struct LogStore {
 }
 
 impl LogStore {
-    /// Whether the folder holds a log.
+    /// Returns whether the directory contains a log.
     ///
     /// # Errors
-    /// Where the folder cannot be listed.
+    /// Fails if the directory cannot be listed.
     pub fn exists(disk: &dyn Disk, folder: &Path) -> Result<bool, LogError> {
         Ok(disk.exists(folder) && !recover::file_numbers(disk, folder)?.is_empty())
     }
 
-    /// Makes an empty log whose first entry will be the one after `previous`.
+    /// Creates an empty log whose first entry will follow `previous`.
     ///
     /// # Errors
-    /// Where the disk fails. A log that is there already is a broken invariant.
+    /// Fails if a disk operation fails.
+    ///
+    /// # Panics
+    /// Panics if the directory already contains a log or the member ID is 0.
     pub fn create(
         disk: Arc<dyn Disk>,
         rng: Arc<dyn Rng>,
@@ -154,11 +165,11 @@ impl LogStore {
         config: LogConfig,
         previous: EntryId,
     ) -> Result<Self, LogError> {
-        assert!(!Self::exists(&*disk, folder)?, "a log is made once");
-        assert!(identity.member != MemberId(0), "0 stands for no member");
-        disk.create_dir_all(folder).map_err(|source| io_error("make folder", folder, source))?;
+        assert!(!Self::exists(&*disk, folder)?, "the directory must not contain a log yet");
+        assert!(identity.member != MemberId(0), "member ID 0 is reserved");
+        disk.create_dir_all(folder).map_err(|source| io_error("create directory", folder, source))?;
         let parent = folder.parent().unwrap_or(folder);
-        disk.sync_dir(parent).map_err(|source| io_error("sync folder", parent, source))?;
+        disk.sync_dir(parent).map_err(|source| io_error("sync directory", parent, source))?;
         let mut log = Self {
             disk,
             rng,
@@ -176,10 +187,10 @@ impl LogStore {
         Ok(log)
     }
 
-    /// Opens a log, cutting a last frame that was not written to its end.
+    /// Opens an existing log and truncates its last frame if that frame is torn.
     ///
     /// # Errors
-    /// Damage to what was acknowledged, or another member's files.
+    /// Fails if acknowledged data is corrupt, the files belong to another member or a disk operation fails.
     pub fn open(
         disk: Arc<dyn Disk>,
         rng: Arc<dyn Rng>,
@@ -203,17 +214,17 @@ impl LogStore {
         })
     }
 
-    /// Term and vote as last appended.
+    /// Returns the most recently appended term and vote.
     pub fn hard_state(&self) -> HardState {
         self.hard_state
     }
 
-    /// The entry before the first that can be read.
+    /// Returns the ID of the entry that precedes the first readable entry.
     pub fn previous(&self) -> EntryId {
         self.previous
     }
 
-    /// The last entry, or [`LogStore::previous`] where there is none.
+    /// Returns the ID of the last entry, or [`LogStore::previous`] if the log is empty.
     pub fn last(&self) -> EntryId {
         match self.slots.back() {
             Some(slot) => EntryId { term: slot.term, index: Index(self.previous.index.0 + self.slots.len() as u64) },
@@ -221,12 +232,12 @@ impl LogStore {
         }
     }
 
-    /// The term of an entry; `None` where the log has none there.
+    /// Returns the term of the entry at `index`, or `None` if the log does not contain that index.
     pub fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.previous.index { Some(self.previous.term) } else { self.slot(index).map(|slot| slot.term) }
     }
 
-    /// Bytes of disk behind which the log lies.
+    /// Returns the total size of the segment files in bytes.
     pub fn disk_bytes(&self) -> u64 {
         self.segments.iter().map(Segment::length).sum()
     }
@@ -236,10 +247,11 @@ impl LogStore {
         self.slots.get(usize::try_from(at).ok()?)
     }
 
-    /// Reads entries from `from` to `to`, at most `bytes_max` bytes of them, but one at least; none where the log has none at `from`.
+    /// Reads the entries `from..=to`. The result is limited to `bytes_max`, but contains at least one entry unless the
+    /// log has no entry at `from`.
     ///
     /// # Errors
-    /// Where the disk fails or an entry is not what was written.
+    /// Fails if a disk read fails or an entry is corrupt.
     pub fn read(&self, from: Index, to: Index, bytes_max: usize) -> Result<Vec<Entry>, LogError> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
         let mut index = from;
@@ -251,7 +263,7 @@ impl LogStore {
             let segment = self.segment(slot.file);
             let entry = segment.read(u64::from(slot.offset), slot.bytes as usize)?;
             if entry.id != (EntryId { term: slot.term, index }) {
-                let detail = format!("entry {}.{index} was expected, {} is there", slot.term, entry.id);
+                let detail = format!("expected entry {}.{index}, found entry {}", slot.term, entry.id);
                 return Err(segment.damaged(u64::from(slot.offset), detail));
             }
             entries.push(entry);
@@ -262,18 +274,19 @@ impl LogStore {
 
     fn segment(&self, number: u64) -> &Segment {
         let first = self.segments[0].header.file;
-        &self.segments[usize::try_from(number - first).expect("a process has fewer files than its address space bytes")]
+        &self.segments[usize::try_from(number - first).expect("the number of segments fits in usize")]
     }
 
     fn active(&mut self) -> &mut Segment {
-        self.segments.back_mut().expect("a log has a file")
+        self.segments.back_mut().expect("a log always has a segment")
     }
 
-    /// Makes sure that an append of so many bytes of bodies in so many entries finds its space, so that running out of it is noticed
-    /// while there is still nothing to take back.
+    /// Reserves disk space for an append of `entries` entries whose bodies total `body_bytes`. This lets the caller
+    /// detect a full disk before it makes changes that it cannot undo.
     ///
     /// # Errors
-    /// [`LogError::Full`]: there is no space; nothing changed. Others are final.
+    /// [`LogError::Full`] if the disk is full, in which case the log's contents are unchanged. Any other error is
+    /// fatal.
     pub fn reserve(&mut self, body_bytes: usize, entries: usize) -> Result<(), LogError> {
         if self.poisoned {
             return Err(LogError::Poisoned);
@@ -294,11 +307,12 @@ impl LogStore {
         self.active().zero_ahead(bytes, config.zero_ahead_bytes).map_err(|error| full(error, &folder))
     }
 
-    /// Appends a batch and makes it durable: one write, one fdatasync. Entries take the place of those at their index and after.
+    /// Appends a batch and makes it durable with one write and one fdatasync. The new entries replace any existing
+    /// entries from their first index on.
     ///
     /// # Errors
-    /// [`LogError::Full`] where the space was not reserved and is not there; nothing was written. Any other error is final, and the entries
-    /// may or may not be durable.
+    /// [`LogError::Full`] if the space was not reserved and the disk is full, in which case the batch was not written.
+    /// Any other error is fatal, and the entries may or may not be durable.
     pub fn append(&mut self, hard_state: Option<HardState>, entries: &[Entry]) -> Result<(), LogError> {
         if self.poisoned {
             return Err(LogError::Poisoned);
@@ -310,7 +324,7 @@ impl LogStore {
             let last = self.last();
             assert!(
                 first.id.index > self.previous.index && first.id.index <= last.index.next(),
-                "entries are without gaps"
+                "appended entries must overlap or directly follow the log"
             );
             if first.id.index <= last.index {
                 self.truncate_from(first.id.index)?;
@@ -330,7 +344,7 @@ impl LogStore {
         bodies: &[bytes::Bytes],
     ) -> Result<(), LogError> {
         let number = self.next_frame;
-        let segment = self.segments.back_mut().expect("a log has a file");
+        let segment = self.segments.back_mut().expect("a log always has a segment");
         let salt = segment.header.salt;
         let state = hard_state.map(|state| format::hard_state_record(state, salt)).unwrap_or_default();
         let mut offset = segment.end() + (format::FRAME_HEADER_BYTES + state.len()) as u64;
@@ -342,8 +356,8 @@ impl LogStore {
             slots.push(Slot {
                 term: entry.id.term,
                 file: segment.header.file,
-                offset: u32::try_from(offset).expect("a file is shorter than 4 GiB"),
-                bytes: u32::try_from(bytes).expect("a frame is shorter than 4 GiB"),
+                offset: u32::try_from(offset).expect("a segment is smaller than 4 GiB"),
+                bytes: u32::try_from(bytes).expect("a frame is smaller than 4 GiB"),
             });
             offset += bytes as u64;
         }
@@ -353,7 +367,7 @@ impl LogStore {
         closing[padding - 1] = format::CLOSING;
         let records = entries.len() as u32 + u32::from(hard_state.is_some());
         let header = format::FrameHeader { number, bytes: unpadded + padding, records };
-        assert!(header.bytes <= format::FRAME_BYTES_MAX, "callers bound their batches");
+        assert!(header.bytes <= format::FRAME_BYTES_MAX, "the batch exceeds the maximum frame size");
         let header_bytes = header.encode(salt);
 
         let mut slices = Vec::with_capacity(3 + 2 * entries.len());
@@ -374,16 +388,16 @@ impl LogStore {
         Ok(())
     }
 
-    /// Forgets entries from `from` on, durably.
+    /// Durably removes the entry at `from` and all later entries.
     fn truncate_from(&mut self, from: Index) -> Result<(), LogError> {
         let keep = from.previous();
-        let term = self.term_at(keep).expect("the caller checked that the entry before is there");
+        let term = self.term_at(keep).expect("the caller checked that the preceding entry exists");
         self.roll(EntryId { term, index: keep }, false)?;
         self.slots.truncate((keep.0 - self.previous.index.0) as usize);
         Ok(())
     }
 
-    /// Begins a new file after `previous`; durable when this returns.
+    /// Durably starts a new segment whose first entry will follow `previous`.
     fn roll(&mut self, previous: EntryId, reset: bool) -> Result<(), LogError> {
         let header = Header {
             identity: self.identity,
@@ -399,13 +413,15 @@ impl LogStore {
         Ok(())
     }
 
-    /// Removes files in which no entry lies behind `index`. Entries that the caller may still need must lie after it.
+    /// Compacts the log by removing the oldest segments that contain no entry after `index`. The caller must not need
+    /// any entry up to `index` afterwards.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// Fails if a disk operation fails.
     pub fn cut(&mut self, index: Index) -> Result<(), LogError> {
         let begins = |at: usize| self.segments[at].header.previous;
-        // A later file may replace entries from before an earlier one's beginning, but of the last that begins here all later ones begin behind.
+        // Search from the newest segment, because a truncation can make a segment start before an older one. All
+        // segments after the one found start after `index`.
         let first = (0..self.segments.len()).rev().find(|at| begins(*at).index <= index).unwrap_or(0);
         let previous = begins(first);
         for _ in 0..first {
@@ -417,10 +433,10 @@ impl LogStore {
         Ok(())
     }
 
-    /// Starts anew after a snapshot that ends with `previous`: no entry of before remains.
+    /// Removes all entries and restarts the log after a snapshot whose last entry is `previous`.
     ///
     /// # Errors
-    /// Where the disk fails.
+    /// Fails if a disk operation fails or an earlier append failed.
     pub fn reset(&mut self, previous: EntryId) -> Result<(), LogError> {
         if self.poisoned {
             return Err(LogError::Poisoned);
@@ -434,12 +450,14 @@ impl LogStore {
         Ok(())
     }
 
-    /// ORDER: the name is gone for good before the next file goes, so that no crash leaves a gap.
+    /// Removes the oldest segment.
+    ///
+    /// ORDER: Each removal is durable before the next one starts, so that a crash cannot leave a gap between segments.
     fn remove_oldest(&mut self) -> Result<(), LogError> {
         let Some(segment) = self.segments.pop_front() else { return Ok(()) };
         let path = segment.path();
         self.disk.remove_file(path).map_err(|source| io_error("remove", path, source))?;
-        self.disk.sync_dir(&self.folder).map_err(|source| io_error("sync folder", &self.folder, source))
+        self.disk.sync_dir(&self.folder).map_err(|source| io_error("sync directory", &self.folder, source))
     }
 }
 
@@ -447,7 +465,7 @@ fn io_error(attempted: &'static str, path: &Path, source: io::Error) -> LogError
     LogError::Io { attempted, path: path.to_path_buf(), source }
 }
 
-/// Lack of space is told apart where nothing has been written yet.
+/// Converts an out-of-space I/O error to [`LogError::Full`]. Use this only before any part of the batch is written.
 fn full(error: LogError, folder: &Path) -> LogError {
     match error {
         LogError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull => {

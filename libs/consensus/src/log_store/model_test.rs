@@ -1,4 +1,4 @@
-//! The log against a plain model, with the power failing at every write and sync.
+//! Compares the log store with a simple model, while injecting a power loss at every write and sync.
 
 use std::collections::VecDeque;
 
@@ -12,10 +12,10 @@ use crate::core::Payload;
 
 const FOLDER: &str = "/log";
 const IDENTITY: Identity = Identity { group: [7; 16], member: MemberId(1) };
-/// Small, so that files end and zeros run out often.
+/// Small sizes, so that the store often starts new segments and extends them.
 const CONFIG: LogConfig = LogConfig { segment_bytes: 1500, zero_ahead_bytes: 512 };
 
-/// What a log holds.
+/// The expected contents of a log.
 #[derive(Clone, PartialEq, Debug)]
 struct Model {
     previous: EntryId,
@@ -34,15 +34,15 @@ impl Model {
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Entries with bodies of these sizes, after taking so many off the end.
+    /// Replaces the last `replace` entries with entries whose bodies have the given sizes.
     Append {
         replace: usize,
         sizes: Vec<usize>,
         vote: Option<u64>,
     },
-    /// Removes files up to an entry, counted from the first.
+    /// Compacts the log by up to this many entries.
     Cut(usize),
-    /// Starts anew so many entries after the last.
+    /// Resets the log to a snapshot that is this many entries beyond the last entry.
     Reset(u64),
     Reopen,
 }
@@ -74,7 +74,8 @@ fn read(log: &LogStore) -> Model {
     Model { previous: log.previous(), entries: entries.into(), hard_state: log.hard_state() }
 }
 
-/// Carries a step out on both. The models given back are what the log may hold if the step was interrupted: before, between, after.
+/// Applies a step to both the log and the model. Returns the log's result and every state in which an interrupted step
+/// may leave the log: the initial, intermediate and final states.
 fn run(log: &mut LogStore, model: &mut Model, step: &Step, term: &mut u64) -> (Result<(), LogError>, Vec<Model>) {
     let mut stages = vec![model.clone()];
     let result = match step {
@@ -107,7 +108,7 @@ fn run(log: &mut LogStore, model: &mut Model, step: &Step, term: &mut u64) -> (R
         Step::Cut(count) => {
             let index = Index(model.previous.index.0 + (*count).min(model.entries.len()) as u64);
             let result = log.cut(index);
-            // How far it goes depends on where files end; never beyond the entry.
+            // The amount that compaction removes depends on segment boundaries, but it never goes beyond `index`.
             for entry in model.entries.clone() {
                 if entry.id.index > index {
                     break;
@@ -117,7 +118,11 @@ fn run(log: &mut LogStore, model: &mut Model, step: &Step, term: &mut u64) -> (R
                 stages.push(model.clone());
             }
             if result.is_ok() {
-                *model = stages.iter().find(|stage| stage.previous == log.previous()).expect("cut to an entry").clone();
+                *model = stages
+                    .iter()
+                    .find(|stage| stage.previous == log.previous())
+                    .expect("compaction should stop at an entry up to the index")
+                    .clone();
                 stages.retain(|stage| stage.previous <= model.previous);
             }
             result
@@ -139,10 +144,10 @@ fn run(log: &mut LogStore, model: &mut Model, step: &Step, term: &mut u64) -> (R
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
-    /// Whenever power fails, the log holds what it held before or after the step under way, and goes on from there.
+    /// After a power loss at any point, the log is in a valid state of the interrupted step and accepts further steps.
     #[test]
     fn power_may_fail_at_every_write(steps in proptest::collection::vec(step(), 1..14), seed in any::<u64>()) {
-        // The faultless run counts nothing; each further one fails one write or sync later, until none fails.
+        // Each iteration injects the failure one write or sync later, until a run completes without a failure.
         for writes in [true, false] {
             for limit in 0.. {
                 let disk = MemDisk::new();
@@ -167,7 +172,7 @@ proptest! {
                         disk.crash(&SeededRng::new(seed ^ limit));
                         log = open(&disk).unwrap();
                         let found = read(&log);
-                        prop_assert!(stages.contains(&found), "{step:?} left {found:?}\nnone of {stages:?}");
+                        prop_assert!(stages.contains(&found), "{step:?} left {found:?}\nexpected one of {stages:?}");
                         model = found;
                     }
                     prop_assert_eq!(&read(&log), &model);
@@ -181,7 +186,8 @@ proptest! {
         }
     }
 
-    /// A byte that changes after it was made durable is refused with file and place, or lies where nothing is; never an entry less.
+    /// A corrupted durable byte either causes an error that names the file, or is in unused space. Recovery never drops
+    /// an entry.
     #[test]
     fn damage_is_refused_and_never_taken_for_a_torn_tail(
         sizes in proptest::collection::vec(1usize..900, 1..8), at in any::<proptest::sample::Index>(), mask in 1u8..,
@@ -207,8 +213,8 @@ proptest! {
             Err(other) => prop_assert!(false, "{}", other),
             Ok(log) => {
                 let unused = at >= 100 && at < format::HEADER_BYTES as u64 || path == files.last().map(|(path, _)| path).unwrap() && at >= end;
-                // A closing byte that became zero may be one that was never written: all before it is whole.
-                prop_assert!(unused || mask == format::CLOSING, "byte {at} of {path:?} is in use");
+                // A zeroed closing byte looks like one that was never written, and the rest of its frame is intact.
+                prop_assert!(unused || mask == format::CLOSING, "corruption at byte {at} of {path:?} was not detected");
                 prop_assert_eq!(read(&log), model);
             }
         }
@@ -225,7 +231,8 @@ fn what_a_start_found_outlives_the_next_power_cut() {
         disk.faults.fail_syncs_after(0);
         assert!(log.append(None, &[entry(2)]).is_err());
         disk.faults.clear();
-        // The process begins anew, the machine does not: what was written is there, whether or not it reached the disk.
+        // Only the process restarts, so recovery sees the written data in the page cache even if it never reached the
+        // disk.
         let found = read(&open(&disk).unwrap());
         disk.crash(&SeededRng::new(seed));
         assert_eq!(read(&open(&disk).unwrap()), found, "with seed {seed}");
@@ -263,7 +270,7 @@ fn files_of_another_member_or_with_a_gap_are_refused() {
     assert!(error.to_string().contains("member 0000000000000001 of group 0707"), "{error}");
     disk.remove_file(&segment::path_of(folder, 2)).unwrap();
     let error = open(&disk).err().unwrap();
-    assert!(error.to_string().contains("the file before it, 2, is missing"), "{error}");
+    assert!(error.to_string().contains("the preceding file, number 2, is missing"), "{error}");
 }
 
 #[test]

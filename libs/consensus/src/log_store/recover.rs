@@ -1,4 +1,4 @@
-//! Reads a log's files after a start: finds where its frames end, cuts an incomplete last one, refuses damage.
+//! Log recovery at startup: scans the segment files, truncates a torn last frame and reports corruption.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -13,7 +13,7 @@ use super::segment::{Segment, path_of};
 use super::{Identity, LogError, Slot, io_error};
 use crate::core::{EntryId, HardState, Index};
 
-/// A log as its files tell it.
+/// The state of a log, as rebuilt from its files.
 pub(super) struct Recovered {
     pub segments: VecDeque<Segment>,
     pub previous: EntryId,
@@ -31,7 +31,7 @@ impl Recovered {
     }
 }
 
-/// Numbers of the log's files, ascending. Other files are none of ours, unfinished ones (`.tmp`) are nothing.
+/// Returns the numbers of the log's files in ascending order. Ignores unrelated files and unfinished `.tmp` files.
 pub(super) fn file_numbers(disk: &dyn Disk, folder: &Path) -> Result<Vec<u64>, LogError> {
     let names = disk.list(folder).map_err(|source| io_error("list", folder, source))?;
     Ok(names.iter().filter_map(|name| name.strip_suffix(".log")?.parse().ok()).collect())
@@ -43,11 +43,11 @@ pub(super) fn recover(disk: &Arc<dyn Disk>, folder: &Path, identity: Identity) -
     for number in numbers {
         files.push(open(&**disk, path_of(folder, number), number, identity)?);
     }
-    // What lies before a new beginning was about to be removed.
+    // Files before the latest reset are obsolete. They still exist only if a crash interrupted their removal.
     let start = files.iter().rposition(|(header, ..)| header.reset).unwrap_or(0);
     for (_, path, _) in files.drain(..start) {
         disk.remove_file(&path).map_err(|source| io_error("remove", &path, source))?;
-        disk.sync_dir(folder).map_err(|source| io_error("sync folder", folder, source))?;
+        disk.sync_dir(folder).map_err(|source| io_error("sync directory", folder, source))?;
     }
     let Some((first, ..)) = files.first() else {
         let source = std::io::ErrorKind::NotFound.into();
@@ -84,28 +84,28 @@ fn open(
         return Err(LogError::Foreign { path, found: header.identity, expected: identity });
     }
     if header.file != number {
-        return Err(damaged(format!("its header says that it is file {}", header.file)));
+        return Err(damaged(format!("the file number in the header, {}, does not match the name", header.file)));
     }
     Ok((header, path, file))
 }
 
-/// Whether a file goes on where the one before ended; entries that it replaces go.
+/// Checks that a file continues the log recovered so far, and drops the entries that the file replaces.
 fn continues(log: &mut Recovered, header: &Header, path: &Path) -> Result<(), LogError> {
     let refuse = |detail: String| Err(LogError::Damaged { path: path.to_path_buf(), offset: 0, detail });
     let Some(before) = log.segments.back() else { return Ok(()) };
     if header.file != before.header.file + 1 {
-        return refuse(format!("the file before it, {}, is missing", header.file - 1));
+        return refuse(format!("the preceding file, number {}, is missing", header.file - 1));
     }
     if header.first_frame != log.next_frame {
         return refuse(format!(
-            "it begins with frame {}, but the files before it end with frame {}",
+            "the file starts with frame {}, but the preceding files end with frame {}",
             header.first_frame,
             log.next_frame - 1
         ));
     }
     match header.previous.index.0.checked_sub(log.previous.index.0) {
         Some(keep) => log.slots.truncate(usize::try_from(keep).unwrap_or(usize::MAX)),
-        // It replaces what a file told that is gone by now, behind a snapshot.
+        // The file truncates the log back into a segment that compaction has since removed.
         None => {
             log.slots.clear();
             log.previous = header.previous;
@@ -113,7 +113,7 @@ fn continues(log: &mut Recovered, header: &Header, path: &Path) -> Result<(), Lo
     }
     if log.last() != header.previous || log.hard_state != header.hard_state {
         return refuse(format!(
-            "it follows entry {} and {:?}, but the files before it end with {} and {:?}",
+            "the file continues from entry {} and {:?}, but the preceding files end with entry {} and {:?}",
             header.previous,
             header.hard_state,
             log.last(),
@@ -123,7 +123,7 @@ fn continues(log: &mut Recovered, header: &Header, path: &Path) -> Result<(), Lo
     Ok(())
 }
 
-/// Reads the frames of a file.
+/// Reads all frames of a file into `log`, and truncates a torn frame at the end of the last file.
 fn read(
     log: &mut Recovered,
     header: Header,
@@ -131,7 +131,7 @@ fn read(
     file: Arc<dyn DiskFile>,
     is_last: bool,
 ) -> Result<Segment, LogError> {
-    let mut bytes = vec![0; file.len().map_err(|source| io_error("measure", &path, source))? as usize];
+    let mut bytes = vec![0; file.len().map_err(|source| io_error("get the size of", &path, source))? as usize];
     file.read_exact_at(&mut bytes, 0).map_err(|source| io_error("read", &path, source))?;
     let bytes = Bytes::from(bytes);
     let (mut last, mut end) = (HEADER_BYTES, HEADER_BYTES);
@@ -144,18 +144,19 @@ fn read(
         let damaged =
             |detail: &str| Err(LogError::Damaged { path: path.clone(), offset: end as u64, detail: detail.into() });
         if !is_last || later_frame(rest, header.salt, log.next_frame) {
-            return damaged("a frame does not read, and a later one was acknowledged");
+            return damaged("an invalid frame is followed by acknowledged data");
         }
         if !format::may_be_torn(rest, end as u64, FrameHeader::decode(rest, header.salt)) {
-            return damaged("the last frame was written to its end, but does not read");
+            return damaged("the last frame was written completely but is invalid");
         }
-        tracing::warn!(file = %path.display(), offset = end, bytes = rest.len(), "cut an incomplete frame off the log");
-        file.set_len(end as u64).map_err(|source| io_error("cut", &path, source))?;
+        tracing::warn!(file = %path.display(), offset = end, bytes = rest.len(), "truncating a torn Raft log frame");
+        file.set_len(end as u64).map_err(|source| io_error("truncate", &path, source))?;
         length = end;
     }
     if is_last {
-        // What was found counts as durable from now on, and nothing of an old frame may follow a new one. The last frame may never have reached the disk: the
-        // process was killed before the sync, or that failed, after which the system takes the pages for written.
+        // The recovered frames count as durable from now on, and no remnant of a torn frame may follow a new frame, so
+        // sync the file. Rewrite the last frame first, because it may never have reached the disk: the process may have
+        // been killed before the sync, or the sync may have failed, after which the kernel treats the pages as clean.
         let again = match last < end {
             true => file.write_all_at(&mut [IoSlice::new(&bytes[last..end])], last as u64),
             false => Ok(()),
@@ -165,11 +166,12 @@ fn read(
     Ok(Segment::recovered(header, path, file, end as u64, length as u64))
 }
 
-/// Takes the frame at `at` into `log` and gives its end; `None` where there is no whole one.
+/// Adds the frame at offset `start` to `log` and returns its end offset, or `None` if there is no complete, valid frame
+/// at that offset.
 fn frame(log: &mut Recovered, file: &Header, path: &Path, bytes: &Bytes, at: usize) -> Result<Option<usize>, LogError> {
     let Some(header) = FrameHeader::decode(&bytes[at..], file.salt) else { return Ok(None) };
     let Some(frame) = bytes.get(at..at + header.bytes) else { return Ok(None) };
-    // Where only the closing byte is lacking, the records tell whether the rest is whole.
+    // If only the closing byte is missing, the record checksums determine whether the frame is complete.
     if header.number != log.next_frame || !matches!(frame.last(), Some(&(format::CLOSING | 0))) {
         return Ok(None);
     }
@@ -196,7 +198,10 @@ fn frame(log: &mut Recovered, file: &Header, path: &Path, bytes: &Bytes, at: usi
             Record::HardState(state) => log.hard_state = state,
             Record::Entry(entry) => {
                 if entry.id.index != log.last().index.next() || entry.id.term < log.last().term {
-                    return Err(damaged(offset, format!("entry {} follows entry {}", entry.id, log.last())));
+                    return Err(damaged(
+                        offset,
+                        format!("entry {} is out of order after entry {}", entry.id, log.last()),
+                    ));
                 }
                 log.slots.push_back(Slot {
                     term: entry.id.term,
@@ -211,7 +216,8 @@ fn frame(log: &mut Recovered, file: &Header, path: &Path, bytes: &Bytes, at: usi
     Ok(Some(at + header.bytes))
 }
 
-/// Whether a frame with a number above `number` begins anywhere in `rest`. It would not have been begun before frame `number` was durable.
+/// Returns whether `rest` contains the header of a frame with a number above `number`. Such a frame proves that frame
+/// `number` was durable, because frames are written one at a time.
 fn later_frame(rest: &[u8], salt: u32, number: u64) -> bool {
     let starts = (ALIGNMENT..rest.len()).step_by(ALIGNMENT);
     starts.filter_map(|at| FrameHeader::decode(&rest[at..], salt)).any(|frame| frame.number > number)

@@ -1,4 +1,4 @@
-//! One file of the log.
+//! A segment, which is one file of the log.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -11,35 +11,35 @@ use super::format::{self, HEADER_BYTES, Header, Record};
 use super::{LogError, io_error};
 use crate::core::Entry;
 
-/// Zeros are written from it.
+/// The source buffer for preallocating a segment.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
-/// An open file.
+/// An open segment file.
 pub(super) struct Segment {
     pub header: Header,
     path: PathBuf,
     file: Arc<dyn DiskFile>,
-    /// Where the next frame begins.
+    /// The offset at which the next frame will be written.
     end: u64,
-    /// The file's length; from `end` on it holds zeros.
+    /// The file's length in bytes. The bytes from `end` on are zeros.
     length: u64,
 }
 
-/// The path of a file of this number.
+/// Returns the path of the segment with the given number.
 pub(super) fn path_of(folder: &Path, number: u64) -> PathBuf {
     folder.join(format!("{number:020}.log"))
 }
 
 impl Segment {
-    /// Makes a file, whole and durable under its name or not at all.
+    /// Creates a segment file atomically and durably.
     pub fn create(disk: &dyn Disk, folder: &Path, header: Header) -> Result<Self, LogError> {
         let path = path_of(folder, header.file);
-        disk.write_atomic(&path, &header.encode()).map_err(|source| io_error("make", &path, source))?;
+        disk.write_atomic(&path, &header.encode()).map_err(|source| io_error("create", &path, source))?;
         let file = disk.open(&path, false).map_err(|source| io_error("open", &path, source))?;
         Ok(Self { header, path, file, end: HEADER_BYTES as u64, length: HEADER_BYTES as u64 })
     }
 
-    /// A file that was read: its frames end at `end`, zeros follow up to `length`.
+    /// Wraps a recovered file whose frames end at `end` and are followed by zeros up to `length`.
     pub fn recovered(header: Header, path: PathBuf, file: Arc<dyn DiskFile>, end: u64, length: u64) -> Self {
         Self { header, path, file, end, length }
     }
@@ -64,7 +64,8 @@ impl Segment {
         LogError::Damaged { path: self.path.clone(), offset, detail }
     }
 
-    /// Has at least `bytes` zeros after the end, written `step` at a time. They become durable with the next frame.
+    /// Ensures that at least `bytes` zeros follow the last frame, extending the file to a multiple of `step` if
+    /// necessary. The zeros become durable with the next frame.
     pub fn zero_ahead(&mut self, bytes: u64, step: u64) -> Result<(), LogError> {
         let needed = self.end + bytes;
         if needed <= self.length {
@@ -92,15 +93,17 @@ impl Segment {
         Ok(())
     }
 
-    /// Reads an entry.
+    /// Reads and verifies the entry record of `bytes` bytes at `offset`.
     pub fn read(&self, offset: u64, bytes: usize) -> Result<Entry, LogError> {
         let mut buffer = vec![0; bytes];
         self.file.read_exact_at(&mut buffer, offset).map_err(|source| io_error("read", &self.path, source))?;
         match format::decode_record(&Bytes::from(buffer), self.header.salt) {
             Some(Ok((Record::Entry(entry), _))) => Ok(entry),
-            Some(Ok((Record::HardState(_), _))) => Err(self.damaged(offset, "a hard state where an entry was".into())),
+            Some(Ok((Record::HardState(_), _))) => {
+                Err(self.damaged(offset, "expected an entry, found a hard state".into()))
+            }
             Some(Err(detail)) => Err(self.damaged(offset, detail)),
-            None => Err(self.damaged(offset, "the checksum of an entry is wrong".into())),
+            None => Err(self.damaged(offset, "checksum mismatch in an entry".into())),
         }
     }
 }
