@@ -1,4 +1,4 @@
-//! `-expunge`: the caller's trash, which is `.Trash/USER` of each FILE_SYSTEM_OPTIMIZED bucket (see `om/src/core/trash.rs`).
+//! `-expunge`: the caller's trash, which is `.Trash/USER` of each FILE_SYSTEM_OPTIMIZED bucket (see `om/src/core/directories/trash.rs`).
 //!
 //! Nothing is deleted or renamed but such a directory and what is in it. Checkpoints that have had their time are left to the OM, which alone knows the interval.
 

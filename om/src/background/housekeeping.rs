@@ -16,8 +16,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Step, Wakers, run};
 use crate::config::Config;
+use crate::core::Stop;
 use crate::core::command::{Address, Command};
-use crate::core::{Stop, lifecycle, trash};
+use crate::core::directories::trash;
+use crate::core::versions::lifecycle;
 use crate::log::Log;
 use crate::service::Om;
 use crate::tables::open::{self, OpenRow};

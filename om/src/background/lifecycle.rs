@@ -1,4 +1,4 @@
-//! Carries out the rules of buckets' life cycles ([`crate::core::lifecycle`]): looks through their keys on a thread that may wait for the disk, and has a command end what is
+//! Carries out the rules of buckets' life cycles ([`crate::core::versions::lifecycle`]): looks through their keys on a thread that may wait for the disk, and has a command end what is
 //! due.
 
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Step, run};
 use crate::core::Stop;
 use crate::core::command::Command;
-use crate::core::lifecycle::{Found, Limits, Work, look, next};
+use crate::core::versions::lifecycle::{Found, Limits, Work, look, next};
 use crate::log::Log;
 use crate::service::Om;
 use crate::tables::bucket;

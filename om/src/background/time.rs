@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Step, run};
 use crate::blocks::scm_client::unexpected;
 use crate::core::command::Command;
-use crate::core::time_repair::{Lifetimes, SLACK_MS, TABLES, plan};
+use crate::core::maintenance::time_repair::{Lifetimes, SLACK_MS, TABLES, plan};
 use crate::log::Log;
 use crate::service::Om;
 

@@ -9,9 +9,9 @@ use ozone_proto::common::v1::Block;
 use ozone_proto::om::v1::CompletedPart;
 pub use ozone_proto::om::v1::{S3Acl, SettingKind};
 
-pub use super::acl::{AclChange, Need, Object};
-pub use super::delegation::TokenChange;
-pub use super::tree::UpdateDirectory;
+pub use super::directories::tree::UpdateDirectory;
+pub use super::identity::acl::{AclChange, Need, Object};
+pub use super::identity::delegation::TokenChange;
 pub use crate::tables::bucket::{BucketLockRow, Layout, Versioning};
 pub use crate::tables::event::What;
 use crate::tables::grant::GrantRange;
@@ -61,7 +61,7 @@ pub struct Quota {
 #[derive(Clone, Debug)]
 pub enum Command {
     /// Moves deadlines that are in the future back to the present.
-    RepairTimes(super::time_repair::TimeRepair),
+    RepairTimes(super::maintenance::time_repair::TimeRepair),
     /// Makes a volume.
     CreateVolume {
         /// Its name.

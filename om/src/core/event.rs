@@ -7,7 +7,7 @@ use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::name::KeyName;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
-use super::tx::{Tx, empty};
+use super::transaction::{Tx, empty};
 use super::{Hint, Stop};
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::event::{self, EventRow, What};

@@ -466,7 +466,7 @@ impl Check {
     fn names(&mut self, view: &dyn Read) -> Result<()> {
         for (row_key, row_value) in rows(view, volume::USAGE)? {
             let (name, row) = (String::from_utf8_lossy(&row_key), decode::<VolumeUsageRow>(volume::USAGE, row_value)?);
-            let counted = match super::quota::count_volume(view, &name) {
+            let counted = match super::buckets::quota::count_volume(view, &name) {
                 Ok(counted) => counted,
                 Err(super::Stop::Store(error)) => return Err(error),
                 Err(super::Stop::Refused(error)) => return Err(corrupt(volume::USAGE, error)),

@@ -7,75 +7,26 @@
 
 pub mod command;
 pub mod invariants;
-pub(crate) mod lifecycle;
-mod link;
-pub mod list;
-pub mod read;
 
-pub(crate) mod acl;
-mod attributes;
-mod bucket;
-mod claim;
-mod condition;
-pub(crate) mod delegation;
-mod directories;
+pub(crate) mod buckets;
+pub(crate) mod directories;
 mod event;
-pub(crate) mod file;
+pub(crate) mod files;
 mod frees;
-mod gaps;
-mod grant;
-mod history;
+mod grants;
 pub(crate) mod identity;
-mod key;
-mod lock;
-mod marks;
-mod meta;
+mod keys;
+pub(crate) mod maintenance;
 mod multipart;
-mod multipart_checksum;
-mod place;
-mod purge;
-mod quota;
-mod secret;
-pub(crate) mod setting;
-mod shard;
-mod skip;
-pub(crate) mod snapshot;
-mod snapshot_scan;
-pub(crate) mod snapshottable;
-pub(crate) mod stat;
-pub(crate) mod tenant;
-pub(crate) mod time_repair;
-pub(crate) mod trash;
-mod tree;
-mod tx;
-pub(crate) mod version;
-mod volume;
-mod walk;
+pub(crate) mod queries;
+pub(crate) mod snapshots;
+mod transaction;
+pub(crate) mod versions;
 
-#[cfg(test)]
-mod acl_test;
-#[cfg(test)]
-mod directory_test;
-#[cfg(test)]
-mod file_test;
-#[cfg(test)]
-mod lifecycle_test;
-#[cfg(test)]
-mod list_test;
 #[cfg(test)]
 mod model_test;
 #[cfg(test)]
-mod multipart_test;
-#[cfg(test)]
-mod replication_test;
-#[cfg(test)]
-mod snapshot_scan_test;
-#[cfg(test)]
 mod test_support;
-#[cfg(test)]
-mod tree_test;
-#[cfg(test)]
-mod version_test;
 
 use std::sync::Arc;
 
@@ -84,14 +35,25 @@ use ozone_consensus::executor::{Effects, Executor, Stamp};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::om_response::Op;
 
+pub(crate) use buckets::shard::ShardMap;
+use buckets::{bucket, setting, shard, volume};
 use command::{Change, Command};
-pub use directories::Directories;
-pub(crate) use multipart::no_upload;
-pub(crate) use multipart_checksum::value_length as checksum_length;
-pub(crate) use secret::describe as describe_secret;
-pub(crate) use shard::ShardMap;
-use tx::Tx;
-pub(crate) use tx::find_bucket;
+pub use directories::cache::Directories;
+use directories::tree;
+use files::{attributes, file};
+use grants::grant;
+pub(crate) use identity::secret::describe as describe_secret;
+use identity::{acl, delegation, policy, secret, tenant};
+use keys::{key, metadata};
+use maintenance::{purge, rollback, time_repair};
+pub(crate) use multipart::checksum::value_length as checksum_length;
+use multipart::upload;
+pub(crate) use multipart::upload::no_upload;
+pub use queries::{list, read};
+use snapshots::snapshot;
+use transaction::Tx;
+pub(crate) use transaction::find_bucket;
+use versions::lifecycle;
 
 /// What the leader's settings say about changes.
 #[derive(Clone, Copy, Debug)]
@@ -234,29 +196,29 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, Stop> {
         Command::CommitKey(commit) => key::commit(tx, commit),
         Command::DeleteKey(delete) => key::delete(tx, &delete),
         Command::DeleteKeys { address, keys, bypass } => key::delete_many(tx, &address, keys, bypass),
-        Command::InitiateUpload(initiate) => multipart::initiate(tx, initiate),
-        Command::CommitPart(part) => multipart::commit_part(tx, part),
-        Command::CompleteUpload(complete) => multipart::complete(tx, complete),
-        Command::AbortUpload { address, key, upload } => multipart::abort(tx, &address, &key, upload),
+        Command::InitiateUpload(initiate) => upload::initiate(tx, initiate),
+        Command::CommitPart(part) => upload::commit_part(tx, part),
+        Command::CompleteUpload(complete) => upload::complete(tx, complete),
+        Command::AbortUpload { address, key, upload } => upload::abort(tx, &address, &key, upload),
         Command::GetSecret { user, create, fresh } => secret::get(tx, &user, create, fresh),
         Command::CreateAccessKey { user, access_key, fresh } => {
             secret::create_access_key(tx, &user, &access_key, fresh)
         }
         Command::RevokeSecret { user, access_key } => secret::revoke(tx, &user, &access_key),
         Command::Token(change) => delegation::change(tx, change),
-        Command::PutPolicy { name, document } => identity::put_policy(tx, &name, document),
-        Command::ChangeIdentity { kind, name, change } => identity::change(tx, kind, &name, &change),
+        Command::PutPolicy { name, document } => policy::put_policy(tx, &name, document),
+        Command::ChangeIdentity { kind, name, change } => policy::change(tx, kind, &name, &change),
         Command::ChangeTenantUser { tenant, user, change, fresh } => tenant::change(tx, &tenant, &user, change, fresh),
         Command::DeferDeletes { from, through, blocks } => purge::defer(tx, from, through, &blocks),
         Command::Purged { from, through } => purge::purged(tx, from, through),
         Command::ReclaimParts { limit } => purge::reclaim_parts(tx, limit),
         Command::Expire { bucket, pass } => lifecycle::expire(tx, bucket, &pass),
         Command::EventsTold { bucket, through } => event::told(tx, bucket, through),
-        Command::Checkpoint { scm } => marks::checkpoint(tx, scm),
-        Command::AcceptRollback { lost, .. } => marks::accept_rollback(tx, lost),
+        Command::Checkpoint { scm } => rollback::checkpoint(tx, scm),
+        Command::AcceptRollback { lost, .. } => rollback::accept_rollback(tx, lost),
         Command::RepairTimes(repair) => time_repair::repair(tx, repair),
         Command::AddShard => shard::add(tx),
-        Command::SetMeta(set) => meta::set(tx, &set),
+        Command::SetMeta(set) => metadata::set(tx, &set),
         Command::ChangeAcl { object, change } => acl::change(tx, &object, &change),
         Command::CreateDirectory { address, path, attributes, only_last } => {
             tree::make_directory(tx, &address, &path, attributes, only_last)

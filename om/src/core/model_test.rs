@@ -20,8 +20,9 @@ use ozone_proto::common::v1::Block;
 use ozone_proto::om::v1::{self as om, om_response::Op as Reply};
 
 use super::command::*;
+use super::queries::{list, read};
 use super::test_support::{Lives, Outcome, SETTINGS, World, address, client, delete, name, seeds};
-use super::{ShardMap, find_bucket, invariants, list, read};
+use super::{ShardMap, find_bucket, invariants};
 use crate::tables::grant::GrantRange;
 use crate::tables::upload::UploadId;
 use crate::tables::{deleted, past, snapshot};
@@ -665,7 +666,7 @@ impl Test {
         let object = Object {
             generation: reply.generation,
             length: parts.iter().map(|part| part.0).sum(),
-            md5: super::multipart_checksum::etag(parts.iter().map(|part| &part.1)).unwrap(),
+            md5: super::multipart::checksum::etag(parts.iter().map(|part| &part.1)).unwrap(),
             blocks: parts.iter().flat_map(|part| part.2.clone()).collect(),
             inline: None,
             upload: Some(id),

@@ -2,5 +2,5 @@
 
 pub mod access;
 pub mod action;
-pub mod authorise;
+pub mod authorize;
 pub mod convert;

@@ -5,8 +5,8 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, Om, reply};
-use crate::core::acl;
 use crate::core::command::Command;
+use crate::core::identity::acl;
 use crate::log::Log;
 use crate::prepare::access;
 

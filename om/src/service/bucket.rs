@@ -9,7 +9,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, Om, reply};
 use crate::core::command::{BucketChange, Command, CreateBucket, InlinePolicy, Layout, Quota, VolumeChange};
-use crate::core::{list, read};
+use crate::core::queries::{list, read};
 use crate::log::Log;
 use crate::prepare::convert;
 

@@ -7,7 +7,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 use super::secret::check_name;
 use super::{Context, Om, reply};
 use crate::core::command::{Command, TokenChange};
-use crate::core::delegation;
+use crate::core::identity::delegation;
 use crate::log::Log;
 use crate::tables::delegation::TokenRow;
 

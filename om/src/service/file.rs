@@ -6,7 +6,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, Om, reply};
 use crate::core::command::{Command, Facts, OpenFile, OpenMode, SyncFile};
-use crate::core::file;
+use crate::core::files::file;
 use crate::log::Log;
 use crate::prepare::convert;
 

@@ -9,7 +9,7 @@ use ozone_proto::om::v1::{self as om, TenantRole, TenantUserChange, om_response:
 use super::secret::check_name;
 use super::{Context, Om, reply};
 use crate::core::command::{Command, IdentityChange, Kind, TenantChange};
-use crate::core::{identity, tenant};
+use crate::core::identity::{policy, tenant};
 use crate::log::Log;
 
 /// LIMIT: bytes of a policy (IAM: characters of a managed one).
@@ -34,7 +34,7 @@ impl<L: Log> Om<L> {
     }
 
     pub(super) async fn list_policies(&self, request: om::ListPolicies) -> Result<Bytes, Error> {
-        Ok(reply(Op::Policies(self.read_many(move |view| identity::list_policies(view, &request)).await?)))
+        Ok(reply(Op::Policies(self.read_many(move |view| policy::list_policies(view, &request)).await?)))
     }
 
     pub(super) async fn change_identity(
@@ -65,7 +65,7 @@ impl<L: Log> Om<L> {
             let tenant = tenant::of(&request.prefix).filter(|_| !request.groups);
             let may = by.admin || tenant.map_or(Ok(false), |tenant| tenant::is_admin(view, &by, tenant))?;
             match may {
-                true => identity::list(view, &request),
+                true => policy::list(view, &request),
                 false => {
                     let text = format!("user `{}` may not list users and groups: only admins do", by.user);
                     Err(Error::new(ErrorCode::PermissionDenied, text).into())

@@ -12,8 +12,9 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, Om, reply};
 use crate::core::command::{Address, Command, CommitKey, DeleteKey, Facts, LockChange, MetaChange, SetMeta};
-use crate::core::read::{self, Found};
-use crate::core::{list, version};
+use crate::core::queries::list;
+use crate::core::queries::read::{self, Found};
+use crate::core::versions::version;
 use crate::log::Log;
 use crate::prepare::convert;
 

@@ -57,7 +57,7 @@ use crate::log::{Call, Log};
 use crate::metrics::Metrics;
 use crate::prepare::access;
 use crate::prepare::action::{self, Action, Resource};
-use crate::prepare::authorise::{Identity, authorise};
+use crate::prepare::authorize::{Identity, authorise};
 use crate::rollback::{Fence, MarkedScm};
 
 /// The key-space manager, serving.
@@ -248,7 +248,7 @@ impl<L: Log> Om<L> {
         Ok(context
             .needs
             .iter()
-            .try_for_each(|need| crate::core::acl::require(&self.directories.beside(&*store), &by, need))?)
+            .try_for_each(|need| crate::core::identity::acl::require(&self.directories.beside(&*store), &by, need))?)
     }
 
     async fn dispatch(&self, context: &Context<'_>, op: om_request::Op) -> Result<Bytes, Error> {

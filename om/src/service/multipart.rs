@@ -6,7 +6,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, Om, reply};
 use crate::core::command::{Command, CommitPart, CompleteUpload, InitiateUpload};
-use crate::core::list;
+use crate::core::queries::list;
 use crate::log::Log;
 use crate::prepare::convert;
 

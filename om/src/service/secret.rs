@@ -7,7 +7,8 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, Om, reply};
 use crate::core::command::{Command, Kind};
-use crate::core::{describe_secret, identity, tenant};
+use crate::core::describe_secret;
+use crate::core::identity::{policy, tenant};
 use crate::log::Log;
 use crate::tables;
 
@@ -60,7 +61,7 @@ impl<L: Log> Om<L> {
         };
         let row = tables::identity::get(&*view, Kind::User, &secret.user).map_err(broken)?;
         let groups = [request.groups, self.config.groups_of(&secret.user)].concat();
-        secret.policies = identity::documents(&*view, &row, &groups).map_err(broken)?;
+        secret.policies = policy::documents(&*view, &row, &groups).map_err(broken)?;
         if row.role != 0 {
             secret.role = row.role as i32;
             secret.tenant = tenant::of(&secret.user).unwrap_or_default().to_owned();

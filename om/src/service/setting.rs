@@ -7,8 +7,9 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, Om, reply};
 use crate::background::notify;
+use crate::core::buckets::setting;
 use crate::core::command::{Command, SettingKind};
-use crate::core::{read, setting};
+use crate::core::queries::read;
 use crate::log::Log;
 use crate::prepare::convert;
 
@@ -171,7 +172,9 @@ mod tests {
         let kind = SettingKind::Lifecycle as i32;
         setup.call(Ask::PutSetting(om::PutSetting { address: address(), kind, document })).await.unwrap();
         setup.clock.advance(3 * DAY_MS);
-        let left = || crate::core::lifecycle::next(&*setup.om.log.store(), b"", setup.om.env.clock.now_ms()).unwrap();
+        let left = || {
+            crate::core::versions::lifecycle::next(&*setup.om.log.store(), b"", setup.om.env.clock.now_ms()).unwrap()
+        };
         // Each step is another leader's, which has the rows and no memory.
         step(&setup.om, &mut Progress::default()).await.unwrap();
         assert!(!left().expect("the pass is not over").pass.name.is_empty(), "it does not begin anew");

@@ -8,7 +8,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, Om, reply};
 use crate::core::command::Command;
-use crate::core::{snapshot, snapshottable};
+use crate::core::snapshots::{snapshot, snapshottable};
 use crate::log::Log;
 use crate::prepare::convert;
 

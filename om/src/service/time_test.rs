@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use super::service_test::{Setup, address, setup};
 use crate::background::{Step, grant_expiry, housekeeping, key_purge};
 use crate::core::command::Command;
-use crate::core::time_repair::{Lifetimes, TABLES, plan};
+use crate::core::maintenance::time_repair::{Lifetimes, TABLES, plan};
 use crate::log::Log;
 use crate::tables::upload;
 

@@ -6,7 +6,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, Om, reply};
 use crate::core::command::{Command, Rename, UpdateDirectory};
-use crate::core::stat;
+use crate::core::directories::stat;
 use crate::log::Log;
 use crate::prepare::convert;
 

@@ -103,7 +103,7 @@ pub struct KeyRow {
     #[prost(fixed32, optional, tag = "27")]
     pub inline_crc32c: Option<u32>,
     /// No row between this one and that name is as old as a snapshot that predates this row. Empty = up to the end of
-    /// the bucket. See `core::skip`.
+    /// the bucket. See `core::snapshots::skip_pointer`.
     #[prost(bytes = "bytes", optional, tag = "28")]
     pub skip_to: Option<Bytes>,
 }

@@ -1,0 +1,173 @@
+//! Buckets.
+
+use ozone_common::id::{BucketId, DirectoryId};
+use ozone_common::limits::BUCKET_COUNT_MAX;
+use ozone_common::name::S3_VOLUME;
+use ozone_common::{Error, ErrorCode};
+use ozone_proto::om::v1::om_response::Op;
+
+use super::{quota, volume};
+use crate::core::command::{Address, BucketChange, Caller, CreateBucket, InlinePolicy};
+use crate::core::identity::acl;
+use crate::core::queries::read;
+use crate::core::transaction::{Tx, empty, find_own_bucket, no_volume};
+use crate::core::versions::{object_lock, version};
+use crate::core::{ShardMap, Stop};
+use crate::tables::bucket::{self, BucketRow, Layout, LinkRow, Versioning};
+use crate::tables::meta::{self, Fact};
+use crate::tables::usage::UsageRow;
+use crate::tables::{self, encode, event, key, lifecycle, setting};
+
+/// Makes a bucket.
+pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, Stop> {
+    let Address { volume: volume_name, bucket: bucket_name } = &create.address;
+    let existing = crate::tables::volume::get(tx.view, volume_name.as_str())?;
+    let mut volume_row = match existing {
+        Some(row) => row,
+        // S3's belongs to nobody: whoever owned it would own everybody's buckets.
+        None if volume_name.as_str() == S3_VOLUME && create.create_volume => volume::new(tx, volume_name, ""),
+        None if create.create_volume => volume::new(tx, volume_name, &create.owner),
+        None => return Err(no_volume(volume_name.as_str()).into()),
+    };
+    if bucket::get(tx.view, volume_name.as_str(), bucket_name.as_str())?.is_some() {
+        let message = format!("bucket `{}` exists already", create.address);
+        return Err(Error::new(ErrorCode::BucketAlreadyExists, message).into());
+    }
+    let count = meta::get(tx.view, Fact::Buckets)?;
+    if count >= BUCKET_COUNT_MAX {
+        // LIMIT: as in Ozone; listings of buckets and their caches stay bounded.
+        let message = format!("there are {count} buckets; {BUCKET_COUNT_MAX} are the most");
+        return Err(Error::new(ErrorCode::TooManyBuckets, message).into());
+    }
+    if volume_row.quota_buckets != 0 && volume_row.bucket_count >= volume_row.quota_buckets {
+        let message =
+            format!("volume `{volume_name}` has {} buckets, as many as its quota allows", volume_row.bucket_count);
+        return Err(Error::new(ErrorCode::QuotaExceeded, message).into());
+    }
+    if create.lock.is_some() && create.layout == Layout::FileSystemOptimized {
+        let text = "a bucket of layout FILE_SYSTEM_OPTIMIZED keeps no versions, and so has no object lock";
+        return Err(Error::new(ErrorCode::NotSupported, text).into());
+    }
+    let row = BucketRow {
+        id: ShardMap::read(tx.view)?.new_bucket(tx.stamp.sequence).get(),
+        owner: create.owner.clone(),
+        created_ms: tx.stamp.now_ms,
+        modified_after_ms: 0,
+        replication: key::replication_number(create.replication),
+        durability: u32::from(create.memory_durability) * 2,
+        inline: match create.inline {
+            InlinePolicy::Auto => 0,
+            InlinePolicy::Always => 1,
+            InlinePolicy::Never => 2,
+        },
+        layout: create.layout as u32,
+        versioning: if create.lock.is_some() { Versioning::Enabled as u32 } else { 0 },
+        lock: create.lock,
+        tags: create.tags.clone(),
+        quota_bytes: create.quota.bytes,
+        quota_names: create.quota.names,
+        acl: acl::of_new_bucket(&volume_row, create.source.is_some()),
+        link: create
+            .source
+            .as_ref()
+            .map(|source| LinkRow { volume: source.volume.to_string(), bucket: source.bucket.to_string() }),
+        settings: if create.settings.is_empty() { 0 } else { tx.stamp.sequence },
+        ..BucketRow::default()
+    };
+    for (kind, document) in &create.settings {
+        tx.batch.put(setting::TABLE, setting::key(BucketId(row.id), *kind).to_vec(), document.clone());
+    }
+    let name = bucket::key(volume_name.as_str(), bucket_name.as_str());
+    tx.batch.put(bucket::TABLE, name.clone(), encode(&row));
+    tx.batch.put(bucket::NAMES, bucket::name_key(BucketId(row.id)).to_vec(), name);
+    meta::put(&mut tx.batch, Fact::Buckets, count + 1);
+    volume_row.bucket_count += 1;
+    volume_row.modified_ms = tx.stamp.now_ms;
+    volume::put(tx, volume_name, &volume_row);
+    let inline_max = read::inline_max(tx.settings.inline_max, &row, create.members);
+    Ok(Op::Bucket(read::bucket_info(
+        volume_name.as_str(),
+        bucket_name.as_str(),
+        &row,
+        &UsageRow::default(),
+        inline_max,
+    )))
+}
+
+/// Changes a bucket's properties.
+pub(crate) fn update(tx: &mut Tx<'_>, address: &Address, by: &Caller, change: BucketChange) -> Result<Op, Stop> {
+    let mut row = find_own_bucket(tx.view, address)?;
+    by.require_owner(&row.owner, format_args!("bucket `{address}`"))?;
+    let only_owner = BucketChange { owner: change.owner.clone(), ..BucketChange::default() };
+    if row.link.is_some() && change != only_owner {
+        let text = format!("bucket `{address}` is a link: change the bucket that it leads to");
+        return Err(Error::new(ErrorCode::NotSupported, text).into());
+    }
+    let used = *tx.usage(BucketId(row.id), DirectoryId::ROOT)?;
+    row.quota_bytes = change.quota_bytes.unwrap_or(row.quota_bytes);
+    row.quota_names = change.quota_names.unwrap_or(row.quota_names);
+    if change.quota_bytes.is_some() || change.quota_names.is_some() {
+        quota::check_new(&row, &used)?;
+    }
+    if let Some(versioning) = change.versioning {
+        version::check_change(tx.view, &row, versioning)?;
+        row.versioning = versioning as u32;
+    }
+    row.lock = change.lock.or(row.lock);
+    object_lock::check_bucket(&row)?;
+    if let Some(tags) = change.tags {
+        row.tags = tags;
+    }
+    if let Some(owner) = change.owner {
+        row.owner = owner;
+    }
+    row.modified_after_ms = tx.stamp.now_ms.saturating_sub(row.created_ms);
+    let (volume, name) = (address.volume.as_str(), address.bucket.as_str());
+    tx.put_bucket(&row)?;
+    Ok(Op::Bucket(read::bucket_info(volume, name, &row, &used, 0)))
+}
+
+/// Removes a bucket that has neither keys nor uploads.
+pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, Stop> {
+    let row = find_own_bucket(tx.view, address)?;
+    let id = BucketId(row.id);
+    if row.last_snapshot != 0 {
+        let message = format!("bucket `{address}` still has snapshots");
+        return Err(Error::new(ErrorCode::ContainsSnapshot, message).into());
+    }
+    let usage = *tx.usage(id, DirectoryId::ROOT)?;
+    let left = [
+        (usage.keys, "keys"),
+        (usage.directories, "directories"),
+        (usage.uploads, "multipart uploads"),
+        (usage.versions, "earlier versions and delete markers"),
+    ];
+    if let Some((count, what)) = left.into_iter().find(|(count, _)| *count != 0) {
+        let message = format!("bucket `{address}` still has {count} {what}");
+        return Err(Error::new(ErrorCode::BucketNotEmpty, message).into());
+    }
+    tx.batch.delete(bucket::TABLE, bucket::key(address.volume.as_str(), address.bucket.as_str()));
+    tx.batch.delete(bucket::NAMES, bucket::name_key(id).to_vec());
+    tx.forget_usage(id, DirectoryId::ROOT);
+    if row.prefixes != 0 {
+        tx.batch.delete_range(
+            tables::acl::TABLE,
+            tables::acl::key(id, b""),
+            tables::acl::key(BucketId(row.id + 1), b""),
+        );
+    }
+    if row.settings != 0 {
+        let (first, behind) = (setting::first_key(id), setting::first_key(BucketId(row.id + 1)));
+        tx.batch.delete_range(setting::TABLE, first.to_vec(), behind.to_vec());
+        tx.batch.delete(lifecycle::TABLE, lifecycle::key(id).to_vec());
+        tx.batch.delete_range(event::TABLE, event::key(id, 0, 0), event::key(BucketId(row.id + 1), 0, 0));
+    }
+    let count = meta::get(tx.view, Fact::Buckets)?;
+    meta::put(&mut tx.batch, Fact::Buckets, count.saturating_sub(1));
+    if let Some(mut volume_row) = crate::tables::volume::get(tx.view, address.volume.as_str())? {
+        volume_row.bucket_count = volume_row.bucket_count.saturating_sub(1);
+        volume_row.modified_ms = tx.stamp.now_ms;
+        volume::put(tx, &address.volume, &volume_row);
+    }
+    Ok(empty())
+}

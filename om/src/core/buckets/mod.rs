@@ -1,0 +1,8 @@
+//! Volumes and buckets: creation, properties, links, quotas, settings and shard assignment.
+
+pub(super) mod bucket;
+pub(super) mod link;
+pub(super) mod quota;
+pub(crate) mod setting;
+pub(super) mod shard;
+pub(super) mod volume;

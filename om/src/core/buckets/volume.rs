@@ -1,0 +1,130 @@
+//! Volumes.
+
+use ozone_common::acl::{Entry, Right, Scope, Subject};
+use ozone_common::name::{S3_VOLUME, VolumeName};
+use ozone_common::{Error, ErrorCode};
+use ozone_proto::om::v1::om_response::Op;
+
+use super::quota;
+use crate::core::Stop;
+use crate::core::command::{Caller, Quota, VolumeChange};
+use crate::core::identity::tenant;
+use crate::core::queries::read;
+use crate::core::transaction::{Tx, empty, no_volume};
+use crate::tables::acl::AclRow;
+use crate::tables::encode;
+use crate::tables::volume::{self, VolumeRow, VolumeUsageRow};
+
+/// Makes a volume.
+pub(crate) fn create(tx: &mut Tx<'_>, name: &VolumeName, owner: &str, quota: Quota, tenant: bool) -> Result<Op, Stop> {
+    if tenant {
+        require_tenants(&tx.by, name)?;
+    }
+    if volume::get(tx.view, name.as_str())?.is_some() {
+        return Err(Error::new(ErrorCode::VolumeAlreadyExists, format!("volume `{name}` exists already")).into());
+    }
+    let row = VolumeRow { quota_buckets: quota.names, tenant, ..new(tx, name, owner) };
+    put(tx, name, &row);
+    let usage = VolumeUsageRow { used: 0, quota: quota.bytes };
+    if usage.quota != 0 {
+        tx.batch.put(volume::USAGE, volume::key(name.as_str()), encode(&usage));
+    }
+    Ok(Op::Volume(read::volume_info(name.as_str(), &row, &usage)))
+}
+
+/// Only admins say that a volume is a tenant's.
+fn require_tenants(by: &Caller, name: &VolumeName) -> Result<(), Error> {
+    match (by.admin, name.as_str()) {
+        (_, S3_VOLUME) => Err(Error::invalid(format!("`{S3_VOLUME}` is the volume of those who belong to no tenant"))),
+        (false, _) => {
+            let text = format!("user `{}` may not change tenants: only admins do", by.user);
+            Err(Error::new(ErrorCode::PermissionDenied, text))
+        }
+        (true, _) => Ok(()),
+    }
+}
+
+/// A volume without buckets. In that of S3 every user can make buckets.
+pub(crate) fn new(tx: &Tx<'_>, name: &VolumeName, owner: &str) -> VolumeRow {
+    let now_ms = tx.stamp.now_ms;
+    let everybody = Entry {
+        subject: Subject::World,
+        rights: [Right::Read, Right::Write, Right::List].into_iter().collect(),
+        scope: Scope::Access,
+    };
+    let acl = if name.as_str() == S3_VOLUME { vec![AclRow::from(&everybody)] } else { Vec::new() };
+    VolumeRow { owner: owner.to_owned(), created_ms: now_ms, modified_ms: now_ms, acl, ..VolumeRow::default() }
+}
+
+/// Puts a volume's row.
+pub(crate) fn put(tx: &mut Tx<'_>, name: &VolumeName, row: &VolumeRow) {
+    tx.batch.put(volume::TABLE, volume::key(name.as_str()), encode(row));
+}
+
+/// Changes a volume's properties. The answer has what the volume takes only where it has a quota.
+pub(crate) fn update(tx: &mut Tx<'_>, name: &VolumeName, by: &Caller, change: VolumeChange) -> Result<Op, Stop> {
+    let mut row = volume::get(tx.view, name.as_str())?.ok_or_else(|| no_volume(name.as_str()))?;
+    by.require_owner(&row.owner, format_args!("volume `{name}`"))?;
+    if let Some(most) = change.quota_buckets {
+        if most != 0 && most < row.bucket_count {
+            let text = format!("volume `{name}` has {} buckets; a quota of {most} is too small", row.bucket_count);
+            return Err(Error::new(ErrorCode::QuotaExceeded, text).into());
+        }
+        row.quota_buckets = most;
+    }
+    if let Some(is_tenant) = change.tenant {
+        require_tenants(by, name)?;
+        if !is_tenant && tenant::has_users(tx.view, name.as_str())? {
+            let text = format!("tenant `{name}` still has users: revoke them first");
+            return Err(Error::new(ErrorCode::TenantNotEmpty, text).into());
+        }
+        row.tenant = is_tenant;
+    }
+    // Counting all buckets takes long, and everybody waits for this.
+    let mut usage = match (volume::usage(tx.view, name.as_str())?, change.quota_bytes) {
+        (None, Some(1..)) => quota::of_volume(tx.view, name.as_str())?,
+        (limited, _) => limited.unwrap_or_default(),
+    };
+    match change.quota_bytes {
+        None => {}
+        Some(0) => {
+            tx.batch.delete(volume::USAGE, volume::key(name.as_str()));
+            usage.quota = 0;
+        }
+        Some(quota) => {
+            let used = usage.used;
+            if used > quota {
+                let text =
+                    format!("volume `{name}` takes {used} bytes after replication; a quota of {quota} is too small");
+                return Err(Error::new(ErrorCode::QuotaExceeded, text).into());
+            }
+            usage.quota = quota;
+            tx.batch.put(volume::USAGE, volume::key(name.as_str()), encode(&usage));
+        }
+    }
+    if let Some(owner) = change.owner {
+        row.owner = owner;
+    }
+    row.modified_ms = tx.stamp.now_ms;
+    put(tx, name, &row);
+    Ok(Op::Volume(read::volume_info(name.as_str(), &row, &usage)))
+}
+
+/// Removes an empty volume.
+pub(crate) fn delete(tx: &mut Tx<'_>, name: &VolumeName) -> Result<Op, Stop> {
+    let row = volume::get(tx.view, name.as_str())?.ok_or_else(|| no_volume(name.as_str()))?;
+    if row.bucket_count != 0 {
+        return Err(Error::new(
+            ErrorCode::VolumeNotEmpty,
+            format!("volume `{name}` still has {} buckets", row.bucket_count),
+        )
+        .into());
+    }
+    if row.tenant {
+        let text = format!("volume `{name}` is that of a tenant: delete the tenant first");
+        return Err(Error::new(ErrorCode::TenantNotEmpty, text).into());
+    }
+    tx.batch.delete(volume::TABLE, volume::key(name.as_str()));
+    tx.batch.delete(volume::USAGE, volume::key(name.as_str()));
+    Ok(empty())
+}

@@ -1,0 +1,144 @@
+//! A bucket's entries as a filesystem shows them: one, those of a directory, or what a directory adds up to.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use ozone_common::id::{BucketId, DirectoryId};
+use ozone_common::name::KeyName;
+use ozone_common::{Error, ErrorCode};
+use ozone_kvstore::Read;
+use ozone_proto::om::v1 as om;
+
+use super::path::child;
+use super::tree::{find_either, require_directories};
+use crate::core::Stop;
+use crate::core::command::Address;
+use crate::core::keys::condition::no_key;
+use crate::core::queries::list::page_limit;
+use crate::core::queries::read::key_info;
+use crate::core::snapshots::history::{Moment, entries};
+use crate::core::snapshots::snapshot;
+use crate::core::snapshots::snapshottable::Snapshottable;
+use crate::core::transaction::find_bucket;
+use crate::tables::bucket::BucketRow;
+use crate::tables::key::KeyRow;
+use crate::tables::usage::{self, UsageRow};
+
+/// What an entry is seen as.
+enum Seen {
+    /// Itself, now or in a snapshot.
+    At(Moment),
+    /// The `.snapshot` of a directory.
+    Folder(Snapshottable),
+}
+
+/// An entry by its path; no path: the bucket's own directory.
+fn entry(view: &dyn Read, address: &Address, path: Option<&KeyName>) -> Result<(BucketRow, KeyRow, Seen), Stop> {
+    let bucket = find_bucket(view, address)?;
+    let whole = path.map_or(&[][..], KeyName::as_bytes);
+    if let Some(of) = Snapshottable::of_folder(view, &bucket, whole)? {
+        return Ok((bucket, of.row.clone(), Seen::Folder(of)));
+    }
+    let at = snapshot::resolve(view, &bucket, whole)?;
+    let row = match path.filter(|_| !at.path.is_empty()) {
+        None => KeyRow { modified_ms: bucket.created_ms, ..KeyRow::default() },
+        Some(path) => find_either(view, &bucket, &at.path, at.moment)?.ok_or_else(|| no_key(path))?.row,
+    };
+    Ok((bucket, row, Seen::At(at.moment)))
+}
+
+/// Whether a row is that of a directory, the bucket's own included.
+fn is_directory(row: &KeyRow) -> bool {
+    row.directory != 0 || row.generation == 0
+}
+
+/// A file or a directory. Its name is the last part of its path.
+pub(crate) fn status(view: &dyn Read, address: &Address, path: Option<&KeyName>) -> Result<om::KeyInfo, Stop> {
+    let (bucket, row, _) = entry(view, address, path)?;
+    let name = path.map_or_else(Bytes::new, |path| {
+        let whole = path.to_shared();
+        let end = whole.len() - usize::from(row.directory != 0 && whole.ends_with(b"/"));
+        let start = whole[..end].iter().rposition(|byte| *byte == b'/').map_or(0, |at| at + 1);
+        if bucket.layout == 0 { whole } else { whole.slice(start..end) }
+    });
+    Ok(om::KeyInfo { is_directory: is_directory(&row), ..key_info(name, &row, &bucket, true) })
+}
+
+/// A page of what is directly in a directory. Names of directories end in `/`; each may stand in `after`.
+pub(crate) fn list(
+    view: &dyn Read,
+    address: &Address,
+    path: Option<&KeyName>,
+    after: &[u8],
+    limit: u32,
+) -> Result<om::KeyList, Stop> {
+    let (bucket, row, seen) = entry(view, address, path)?;
+    require_directories(&bucket, address)?;
+    let moment = match seen {
+        Seen::At(moment) => moment,
+        Seen::Folder(of) => return list_snapshots(view, &bucket, &of, after, limit),
+    };
+    let mut page = om::KeyList::default();
+    if let Some(path) = path.filter(|_| !is_directory(&row)) {
+        return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is a file")).into());
+    }
+    let at = |name: &[u8]| child(DirectoryId(row.directory), name, false);
+    let (prefix, after) = (at(b""), at(after));
+    let limit = page_limit(limit);
+    for entry in entries(view, BucketId(bucket.id), &prefix, Bound::Excluded(&after), moment)? {
+        if page.keys.len() == limit {
+            page.truncated = true;
+            break;
+        }
+        let (found, row) = entry?;
+        page.last = found.slice(prefix.len()..);
+        page.keys.push(key_info(page.last.clone(), &row, &bucket, false));
+    }
+    Ok(page)
+}
+
+/// A page of a `.snapshot`: each snapshot as a directory, modified when it was made.
+fn list_snapshots(
+    view: &dyn Read,
+    bucket: &BucketRow,
+    of: &Snapshottable,
+    after: &[u8],
+    limit: u32,
+) -> Result<om::KeyList, Stop> {
+    let after = String::from_utf8_lossy(after);
+    let (rows, truncated) = snapshot::page(view, of.scope, "", after.trim_end_matches('/'), limit)?;
+    let mut page = om::KeyList { truncated, ..om::KeyList::default() };
+    for (name, row) in rows {
+        page.last = format!("{name}/").into();
+        page.keys.push(om::KeyInfo { modified_ms: row.created_ms, ..of.describe(page.last.clone(), bucket) });
+    }
+    Ok(page)
+}
+
+/// What an entry and all below it add up to, from counters.
+pub(crate) fn summary(view: &dyn Read, address: &Address, path: Option<&KeyName>) -> Result<om::ContentSummary, Stop> {
+    let (bucket, row, seen) = entry(view, address, path)?;
+    if !matches!(seen, Seen::At(None)) {
+        return Err(Error::new(ErrorCode::NotSupported, "directories of a snapshot are not added up").into());
+    }
+    let mut sum =
+        if row.generation == 0 { UsageRow { directories: 1, ..UsageRow::default() } } else { UsageRow::of(&row) };
+    let inside = match is_directory(&row) {
+        true => usage::get(view, BucketId(bucket.id), DirectoryId(row.directory))?,
+        false => UsageRow::default(),
+    };
+    sum.add(&inside);
+    let (quota_bytes, quota_names) = match path {
+        None => (bucket.quota_bytes, bucket.quota_names),
+        Some(_) => (inside.quota_bytes, inside.quota_names),
+    };
+    Ok(om::ContentSummary {
+        length: sum.bytes,
+        files: sum.keys,
+        directories: sum.directories,
+        space_consumed: sum.replicated_bytes,
+        quota_bytes,
+        quota_names,
+        snapshots: sum.snapshots,
+    })
+}

@@ -1,0 +1,280 @@
+//! The trash: what a user deletes goes to `.Trash/USER/Current` of its bucket, under its old path (Hadoop's `TrashPolicyDefault`).
+//!
+//! ```text
+//!  deleted ──▶ .Trash/USER/Current/… ── after an interval: one more directory, of that time ──▶ .Trash/USER/261217123000/… ── after another one ──▶ gone
+//! ```
+
+use std::ops::Bound;
+
+use ozone_common::id::BucketId;
+use ozone_common::limits::KEY_LENGTH_MAX;
+use ozone_common::name::trash_home;
+use ozone_common::name::{BucketName, KeyName, VolumeName};
+use ozone_common::time::Utc;
+use ozone_common::{Error, ErrorCode};
+use ozone_consensus::group::GroupTime;
+use ozone_kvstore::{Direction, Read};
+
+use super::path::Entry;
+use super::stat;
+use super::tree::find_either;
+use crate::core::Stop;
+use crate::core::command::{Address, Command, Rename};
+use crate::core::maintenance::time_repair::SLACK_MS;
+use crate::core::transaction::Tx;
+use crate::tables::bucket::{self, BucketRow, Layout};
+use crate::tables::decode;
+
+const TRASH: &str = ".Trash";
+const CURRENT: &str = "Current";
+
+/// Whether a path is the trash, or in it: what is deleted there is gone for good.
+pub(crate) fn has(path: &[u8]) -> bool {
+    path.split(|byte| *byte == b'/').next() == Some(TRASH.as_bytes())
+}
+
+/// Splits `.Trash/USER/CHECKPOINT/PATH`, or `user/USER/.Trash/CHECKPOINT/PATH` as clients of `hdfs://` have it, into `USER` and `PATH`, which may be empty.
+pub(crate) fn split(path: &[u8]) -> Option<(&[u8], &[u8])> {
+    if let Some(rest) = path.strip_prefix(b"user/") {
+        let mut parts = rest.splitn(4, |byte| *byte == b'/');
+        let (home, trash, old) = (parts.next()?, parts.next()?, parts.nth(1)?);
+        return (trash == TRASH.as_bytes()).then_some((home, old));
+    }
+    let mut parts = path.splitn(4, |byte| *byte == b'/');
+    let (home, old) = (parts.nth(1)?, parts.nth(1)?);
+    has(path).then_some((home, old))
+}
+
+/// Moves a file or directory to the caller's trash. Answers its path there.
+pub(crate) fn take(tx: &mut Tx<'_>, bucket: &BucketRow, path: &KeyName, source: &Entry) -> Result<KeyName, Stop> {
+    let user = trash_home(&tx.by.user);
+    let current = format!("{TRASH}/{user}/{CURRENT}/").into_bytes();
+    let path = path.as_bytes().strip_suffix(b"/").unwrap_or(path.as_bytes());
+    let mut target = current.clone();
+    let mut parts = path.split(|byte| *byte == b'/').peekable();
+    let mut free = false;
+    while let Some(part) = parts.next() {
+        target.extend_from_slice(part);
+        // The first part that is taken, or is a file where a directory is needed, gets this command's number behind it.
+        if !free {
+            let there = find_either(tx.view, bucket, &target, None)?;
+            free = match there {
+                Some(there) if parts.peek().is_some() && there.row.directory != 0 => false,
+                Some(_) => {
+                    target.extend_from_slice(tx.stamp.sequence.to_string().as_bytes());
+                    true
+                }
+                None => true,
+            };
+        }
+        if parts.peek().is_some() || source.row.directory != 0 {
+            target.push(b'/');
+        }
+    }
+    if target.len() > KEY_LENGTH_MAX {
+        let text = "the path is too long for the trash: delete it for good";
+        return Err(Error::new(ErrorCode::InvalidPath, text).into());
+    }
+    let target = KeyName::new(target)?;
+    // More names may come of it than there were; nobody is to be kept from deleting by that.
+    tx.is_judged = false;
+    let (place, there) = tx.make_place(bucket, &target, false)?;
+    if there.is_some() {
+        return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{target}` is in the trash already")).into());
+    }
+    tx.move_entry(BucketId(bucket.id), source, place, 0)?;
+    Ok(target)
+}
+
+/// What empties the trash at `time`, where things are to stay there for at least `interval_ms`: at most `limit` commands.
+pub(crate) fn plan(view: &dyn Read, time: GroupTime, interval_ms: u64, limit: usize) -> Result<Vec<Command>, Stop> {
+    let mut commands = Vec::new();
+    for entry in view.scan(bucket::TABLE, Bound::Unbounded, Bound::Unbounded, Direction::Forward)? {
+        let (row_key, value) = entry?;
+        let row: BucketRow = decode(bucket::TABLE, value)?;
+        if row.layout() != Layout::FileSystemOptimized || row.link.is_some() {
+            continue;
+        }
+        let (volume, name) = bucket::split(&row_key)?;
+        let address = Address { volume: VolumeName::new(volume)?, bucket: BucketName::new(name)? };
+        let trash = KeyName::new(TRASH)?;
+        if find_either(view, &row, trash.as_bytes(), None)?.is_some_and(|entry| entry.row.directory != 0) {
+            empty(view, &address, &trash, (time, interval_ms), limit, &mut commands)?;
+        }
+        if commands.len() >= limit {
+            break;
+        }
+    }
+    Ok(commands)
+}
+
+fn empty(
+    view: &dyn Read,
+    address: &Address,
+    trash: &KeyName,
+    (GroupTime { now_ms, expiry_ms, .. }, interval_ms): (GroupTime, u64),
+    limit: usize,
+    commands: &mut Vec<Command>,
+) -> Result<(), Stop> {
+    for user in directories(view, address, trash)? {
+        let home = KeyName::new([trash.as_bytes(), b"/", &user.0].concat())?;
+        for (name, made_ms) in directories(view, address, &home)? {
+            let path = KeyName::new([home.as_bytes(), b"/", &name].concat())?;
+            let is_current = name == CURRENT.as_bytes();
+            // A directory that a wrong clock dated in the future starts its interval now.
+            let is_future = if is_current { Some(made_ms) } else { moment(&name) } > Some(now_ms + SLACK_MS);
+            let command = if is_current || is_future {
+                let to = KeyName::new([home.as_bytes(), b"/", checkpoint(now_ms).as_bytes()].concat())?;
+                let rename = Rename::plain(address.clone(), path, to, false);
+                (is_future || made_ms.saturating_add(interval_ms) <= now_ms).then_some(Command::Rename(rename))
+            } else {
+                let is_old = moment(&name).is_some_and(|since| since.saturating_add(interval_ms) <= expiry_ms);
+                let delete = Command::DeletePath {
+                    address: address.clone(),
+                    path,
+                    recursive: true,
+                    to_trash: false,
+                    if_closed_at: 0,
+                };
+                is_old.then_some(delete)
+            };
+            commands.extend(command);
+            if commands.len() >= limit {
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Directories in one, without the slashes behind their names, with when they were made.
+fn directories(view: &dyn Read, address: &Address, path: &KeyName) -> Result<Vec<(Vec<u8>, u64)>, Stop> {
+    let (mut found, mut after) = (Vec::new(), bytes::Bytes::new());
+    loop {
+        let page = stat::list(view, address, Some(path), &after, 0)?;
+        let directories = page.keys.iter().filter(|info| info.is_directory);
+        found.extend(
+            directories.map(|info| (info.key.strip_suffix(b"/").unwrap_or(&info.key).to_vec(), info.modified_ms)),
+        );
+        if !page.truncated {
+            return Ok(found);
+        }
+        after = page.last;
+    }
+}
+
+/// A moment as Hadoop names directories of the trash: `yyMMddHHmmss`.
+fn checkpoint(ms: u64) -> String {
+    let Utc { year, month, day, hour, minute, second, .. } = Utc::from_ms(ms);
+    format!("{:02}{month:02}{day:02}{hour:02}{minute:02}{second:02}", year % 100)
+}
+
+fn moment(name: &[u8]) -> Option<u64> {
+    let text = std::str::from_utf8(name)
+        .ok()
+        .filter(|text| text.len() == 12 && text.bytes().all(|byte| byte.is_ascii_digit()))?;
+    let part = |at: usize| text.get(2 * at..2 * at + 2)?.parse::<u8>().ok();
+    let year = 2000 + u64::from(part(0)?);
+    Utc { year, month: part(1)?, day: part(2)?, hour: part(3)?, minute: part(4)?, second: part(5)?, millisecond: 0 }
+        .to_ms()
+}
+
+#[cfg(test)]
+mod tests {
+    use ozone_proto::om::v1 as om;
+
+    use super::*;
+    use crate::core::queries::list;
+    use crate::core::test_support::{World, address, bucket, name, put};
+
+    #[test]
+    fn what_is_deleted_stays_for_an_interval() {
+        const INTERVAL_MS: u64 = 3_600_000;
+        let mut world = World::new(1);
+        world.now_ms = 1_797_510_645_123;
+        let at = address(&("vol".into(), "buc".into()));
+        world.run(Command::CreateBucket(bucket(at.clone(), "o", Layout::FileSystemOptimized))).unwrap();
+        let delete = |path: &str, recursive| Command::DeletePath {
+            address: at.clone(),
+            path: name(path.as_bytes()),
+            recursive,
+            to_trash: true,
+            if_closed_at: 0,
+        };
+        let put = |path: &str| Command::CommitKey(put(at.clone(), path.as_bytes(), "o", path.to_owned()));
+        let files = |world: &mut World| -> Vec<String> {
+            world.apply(0);
+            let page = list::keys(&world.store, &at, &om::ListKeys::default()).unwrap();
+            let names = page.keys.iter().map(|info| String::from_utf8(info.key.to_vec()).unwrap());
+            names.filter(|name| !name.ends_with('/')).collect()
+        };
+        for path in ["a", "d/x", "d/y"] {
+            world.run(put(path)).unwrap();
+        }
+        assert_eq!(world.run(delete("d", false)).unwrap_err(), ErrorCode::DirectoryNotEmpty);
+        // The same path again, and one below what was a file.
+        for path in ["a", "d", "a/b"] {
+            world.run(delete(path, true)).unwrap_or_else(|code| panic!("{path}: {code:?}"));
+            if path == "d" {
+                world.run(put("d")).unwrap();
+                world.run(delete("d", false)).unwrap();
+                world.run(put("a/b")).unwrap();
+            }
+        }
+        let trash = ".Trash/anonymous/Current";
+        let numbered = files(&mut world).into_iter().map(|path| {
+            let path = path.strip_prefix(trash).expect("all is in the trash").to_owned();
+            path.replace(|c: char| c.is_ascii_digit(), "")
+        });
+        assert_eq!(numbered.collect::<Vec<_>>(), ["/a", "/a/b", "/d/x", "/d/y", "/d"]);
+
+        let empty = |world: &mut World| {
+            world.apply(0);
+            let commands = plan(&world.store, GroupTime::at(world.now_ms), INTERVAL_MS, 10).unwrap();
+            let count = commands.len();
+            commands.into_iter().for_each(|command| drop(world.run(command).unwrap()));
+            count
+        };
+        world.now_ms += INTERVAL_MS - 1;
+        assert_eq!(empty(&mut world), 0);
+        world.now_ms += 1;
+        assert_eq!(empty(&mut world), 1);
+        assert!(files(&mut world)[0].starts_with(".Trash/anonymous/261217133045/"));
+        assert_eq!(empty(&mut world), 0);
+        let unconfirmed = GroupTime { expiry_ms: world.now_ms, ..GroupTime::at(world.now_ms + 9 * INTERVAL_MS) };
+        assert!(plan(&world.store, unconfirmed, INTERVAL_MS, 10).unwrap().is_empty());
+        // The clock that named the checkpoint is corrected.
+        world.now_ms -= 9 * INTERVAL_MS;
+        assert_eq!(empty(&mut world), 1);
+        assert!(files(&mut world)[0].starts_with(".Trash/anonymous/261217043045/"));
+        world.now_ms += INTERVAL_MS;
+        assert_eq!(empty(&mut world), 1);
+        assert!(files(&mut world).is_empty());
+        world.run(put(".Trash/anonymous/x")).unwrap();
+        world.run(delete(".Trash/anonymous/x", false)).unwrap();
+        assert!(files(&mut world).is_empty(), "from the trash it is gone for good");
+    }
+
+    #[test]
+    fn moments_are_named_as_hadoop_does() {
+        assert_eq!(checkpoint(1_797_510_645_123), "261217123045");
+        assert_eq!(moment(b"261217123045"), Some(1_797_510_645_000));
+        for other in [&b"Current"[..], b"261217", b"261399111045", b"26121711104x"] {
+            assert_eq!(moment(other), None);
+        }
+    }
+
+    #[test]
+    fn a_path_in_either_trash_tells_its_user_and_its_old_path() {
+        for (path, old) in [
+            (".Trash/al/Current/a/b", Some("a/b")),
+            ("user/al/.Trash/Current/a/b", Some("a/b")),
+            ("user/al/.Trash/261217123045/", Some("")),
+            ("user/al/.Trash/", None),
+            ("user/al/work/Current/a", None),
+            ("users/al/.Trash/Current/a", None),
+        ] {
+            assert_eq!(split(path.as_bytes()), old.map(|old| (&b"al"[..], old.as_bytes())), "{path}");
+        }
+    }
+}

@@ -1,0 +1,337 @@
+//! What only FILE_SYSTEM_OPTIMIZED buckets have: directories, and renames and deletes of whole subtrees by one row.
+
+use std::ops::Bound;
+
+use ozone_common::id::{BucketId, DirectoryId};
+use ozone_common::name::KeyName;
+use ozone_common::{Error, ErrorCode};
+use ozone_kvstore::Direction;
+use ozone_proto::om::v1::{self as om, om_response::Op};
+
+use super::path::{Entry, Path, Place, child, descend, find, innermost, require_directory};
+use super::trash;
+use crate::core::command::{Address, Rename};
+use crate::core::keys::condition::no_key;
+use crate::core::maintenance::purge::next_rows;
+use crate::core::snapshots::history::{Leaving, Moment, row_at};
+use crate::core::snapshots::snapshot::{check_changeable, check_name};
+use crate::core::transaction::{Emptied, Tx, empty};
+use crate::core::versions::version;
+use crate::core::{Hint, Stop};
+use crate::tables::bucket::{BucketRow, Layout, Versioning};
+use crate::tables::deleted::{self, DeletedDirectoryRow};
+use crate::tables::key::{self, AttributesRow, KeyRow};
+use crate::tables::snapshot::Scope;
+use crate::tables::usage::UsageRow;
+use crate::tables::{decode, encode, usage};
+
+/// An entry by its path, whether it is a file or a directory.
+pub(crate) fn find_either(
+    view: &dyn ozone_kvstore::Read,
+    bucket: &BucketRow,
+    path: &[u8],
+    moment: Moment,
+) -> Result<Option<Entry>, Stop> {
+    if bucket.layout() == Layout::ObjectStore {
+        return find(view, bucket, path, moment);
+    }
+    let id = BucketId(bucket.id);
+    let parts = Path::parse(path)?;
+    let above = descend(view, bucket, &parts.above, moment)?;
+    if above.len() < parts.above.len() {
+        return Ok(None);
+    }
+    for is_directory in [true, false] {
+        let name = child(innermost(&above), parts.last, is_directory);
+        if let Some(row) = row_at(view, id, &name, moment)? {
+            return Ok(Some(Entry { place: Place { name, above }, row }));
+        }
+    }
+    Ok(None)
+}
+
+/// Only buckets of the one layout have directories.
+pub(crate) fn require_directories(bucket: &BucketRow, address: &Address) -> Result<(), Error> {
+    match bucket.layout() {
+        Layout::FileSystemOptimized => Ok(()),
+        Layout::ObjectStore => Err(Error::new(
+            ErrorCode::NotSupported,
+            format!("bucket `{address}` has layout OBJECT_STORE, which has no directories"),
+        )),
+    }
+}
+
+/// Makes a directory, and those above it; one that is there stays as it is.
+pub(crate) fn make_directory(
+    tx: &mut Tx<'_>,
+    address: &Address,
+    path: &KeyName,
+    attributes: Option<AttributesRow>,
+    only_last: bool,
+) -> Result<Op, Stop> {
+    let bucket = tx.bucket(address)?;
+    require_directories(&bucket, address)?;
+    if only_last {
+        require_directory(tx.view, &bucket, path)?;
+    }
+    let id = BucketId(bucket.id);
+    let mut name = path.as_bytes().to_vec();
+    if !name.ends_with(b"/") {
+        name.push(b'/');
+    }
+    let (place, there) = tx.make_place(&bucket, &KeyName::new(name)?, false)?;
+    match there {
+        None => {
+            let row = KeyRow { attributes, ..tx.new_directory(&bucket, &place.above, false) };
+            tx.put_entry(id, &place, &row)?;
+        }
+        Some(row) => tx.make_explicit(id, &place.name, &row)?,
+    }
+    for directory in &place.above {
+        tx.make_explicit(id, &directory.name, &directory.row)?;
+    }
+    Ok(empty())
+}
+
+/// New properties of a directory; those not named stay.
+#[derive(Clone, Debug)]
+pub struct UpdateDirectory {
+    /// Its bucket.
+    pub address: Address,
+    /// Its path.
+    pub path: KeyName,
+    /// Most bytes after replication; 0 = no quota.
+    pub quota_bytes: Option<u64>,
+    /// Most keys and directories, with itself; 0 = no quota.
+    pub quota_names: Option<u64>,
+    /// Whether it may have snapshots.
+    pub snapshottable: Option<bool>,
+}
+
+/// Changes what the bucket's owner decides about a directory. As in HDFS, a quota may be below what is there.
+pub(crate) fn update_directory(tx: &mut Tx<'_>, update: &UpdateDirectory) -> Result<Op, Stop> {
+    let UpdateDirectory { address, path, .. } = update;
+    let bucket = tx.bucket(address)?;
+    tx.by.require_owner(&bucket.owner, format_args!("bucket `{address}`"))?;
+    require_directories(&bucket, address)?;
+    check_changeable(&bucket, path.as_bytes())?;
+    let Entry { place, row } = find_either(tx.view, &bucket, path.as_bytes(), None)?.ok_or_else(|| no_key(path))?;
+    if row.directory == 0 {
+        return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is a file")).into());
+    }
+    let (id, directory) = (BucketId(bucket.id), DirectoryId(row.directory));
+    if let Some(is_allowed) = update.snapshottable {
+        tx.set_snapshottable(Scope { bucket: id, directory }, path, is_allowed)?;
+    }
+    // An implicit directory would go with its last key, and these properties with it.
+    tx.make_explicit(id, &place.name, &row)?;
+    let usage = tx.usage(id, directory)?;
+    usage.quota_bytes = update.quota_bytes.unwrap_or(usage.quota_bytes);
+    usage.quota_names = update.quota_names.unwrap_or(usage.quota_names);
+    Ok(empty())
+}
+
+/// Gives an entry another path in its bucket: a directory with all that is in it, by one row.
+pub(crate) fn rename(tx: &mut Tx<'_>, rename: &Rename) -> Result<Op, Stop> {
+    let Rename { address, from, to, replace, key_only, if_from, if_to, call } = rename;
+    let bucket = tx.bucket(address)?;
+    let id = BucketId(bucket.id);
+    version::require_none(&bucket, "a rename", "copy the key, and delete the old one")?;
+    check_name(&bucket, to.as_bytes())?;
+    let there = find_either(tx.view, &bucket, to.as_bytes(), None)?;
+    if *call != 0 && there.as_ref().is_some_and(|entry| entry.row.renamed_by == *call) {
+        return Ok(empty());
+    }
+    let Some(source) = find_either(tx.view, &bucket, from.as_bytes(), None)? else { return Err(no_key(from).into()) };
+    let is_directory = source.row.directory != 0;
+    if is_directory && *key_only {
+        return Err(no_key(from).into());
+    }
+    if_from.check(from, Some(&source.row))?;
+    let (above, part) = match bucket.layout() {
+        Layout::ObjectStore => (Vec::new(), None),
+        Layout::FileSystemOptimized => {
+            (require_directory(tx.view, &bucket, to)?, Some(Path::parse(to.as_bytes())?.last))
+        }
+    };
+    if is_directory && above.iter().any(|directory| directory.id.get() == source.row.directory) {
+        return Err(Error::invalid(format!("directory `{from}` cannot be moved into itself, to `{to}`")).into());
+    }
+    let target = match part {
+        None => to.as_bytes().to_vec(),
+        Some(part) => child(innermost(&above), part, is_directory),
+    };
+    if_to.check(to, there.as_ref().map(|entry| &entry.row))?;
+    if target == source.place.name {
+        return Ok(empty());
+    }
+    if let Some(there) = there {
+        if !replace {
+            return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{to}` exists already")).into());
+        }
+        make_way(tx, id, to, &there, is_directory)?;
+    }
+    if trash::has(to.as_bytes()) {
+        tx.require_no_snapshots(id, &source.row)?;
+    }
+    tx.move_entry(id, &source, Place { name: target, above }, *call)?;
+    Ok(empty())
+}
+
+impl Tx<'_> {
+    /// Moves an entry, with all that is in it, to where nothing is.
+    pub fn move_entry(&mut self, id: BucketId, source: &Entry, to: Place, renamed_by: u64) -> Result<(), Stop> {
+        let is_directory = source.row.directory != 0;
+        let mut moved = UsageRow::of(&source.row);
+        if is_directory {
+            moved.add(self.usage(id, DirectoryId(source.row.directory))?);
+        }
+        let row =
+            KeyRow { since: self.stamp.sequence, renamed_by, ..self.supersede(id, &source.place.name, &source.row)? };
+        self.batch.delete(key::TABLE, key::key(id, &source.place.name));
+        self.count(id, &source.place.above, |usage| usage.subtract(&moved))?;
+        self.put_row(id, &to.name, &row)?;
+        self.move_lease(id, row.lease, &to.name)?;
+        self.count(id, &to.above, |usage| usage.add(&moved))?;
+        self.settle(id, &source.place.above, Emptied::Stays)
+    }
+}
+
+/// Removes what a rename replaces: a file by a file, an empty directory by a directory.
+fn make_way(tx: &mut Tx<'_>, bucket: BucketId, path: &KeyName, there: &Entry, for_directory: bool) -> Result<(), Stop> {
+    match (there.row.directory, for_directory) {
+        (0, false) => {}
+        (0, true) => return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is a file")).into()),
+        (_, false) => return Err(Error::new(ErrorCode::NotAFile, format!("`{path}` is a directory")).into()),
+        (directory, true) if !tx.usage(bucket, DirectoryId(directory))?.is_empty() => return Err(not_empty(path)),
+        _ => {}
+    }
+    tx.remove_entry(bucket, there)
+}
+
+fn not_empty(path: &KeyName) -> Stop {
+    Error::new(ErrorCode::DirectoryNotEmpty, format!("directory `{path}` is not empty")).into()
+}
+
+/// Removes a file or a directory. What was in it is gone with it at once, and freed later.
+pub(crate) fn delete(
+    tx: &mut Tx<'_>,
+    address: &Address,
+    path: &KeyName,
+    recursive: bool,
+    to_trash: bool,
+    if_closed_at: u64,
+) -> Result<Op, Stop> {
+    let bucket = tx.bucket(address)?;
+    if recursive {
+        require_directories(&bucket, address)?;
+    }
+    let id = BucketId(bucket.id);
+    let Some(entry) = find_either(tx.view, &bucket, path.as_bytes(), None)? else {
+        check_changeable(&bucket, path.as_bytes())?;
+        return Err(no_key(path).into());
+    };
+    if if_closed_at != 0 && (entry.row.written() != if_closed_at || entry.row.lease != 0 || entry.row.directory != 0) {
+        return Err(
+            Error::new(ErrorCode::KeyChanged, format!("`{path}` was changed or opened meanwhile, and stays")).into()
+        );
+    }
+    let gone = Op::PathDeleted(om::PathDeleted::default());
+    if bucket.versioning() != Versioning::Off {
+        tx.delete_key(&bucket, &entry.place, Some(&entry.row))?;
+        return Ok(gone);
+    }
+    let to_trash = to_trash && bucket.layout() == Layout::FileSystemOptimized && !trash::has(path.as_bytes());
+    tx.require_no_snapshots(id, &entry.row)?;
+    if entry.row.directory != 0 {
+        let directory = DirectoryId(entry.row.directory);
+        let inside = *tx.usage(id, directory)?;
+        if !inside.is_empty() {
+            if !recursive {
+                return Err(not_empty(path));
+            }
+            if !to_trash {
+                tx.count(id, &entry.place.above, |usage| usage.subtract(&inside))?;
+                tx.free_directory(id, directory);
+            }
+        }
+    }
+    if to_trash {
+        let trash = trash::take(tx, &bucket, path, &entry)?.to_shared();
+        return Ok(Op::PathDeleted(om::PathDeleted { trash }));
+    }
+    tx.remove_entry(id, &entry)?;
+    tx.settle(id, &entry.place.above, Emptied::Stays)?;
+    Ok(gone)
+}
+
+/// A directory's marker, as S3 writes one: a key without bytes that ends in `/`.
+pub(crate) fn put_marker(
+    tx: &mut Tx<'_>,
+    bucket: &BucketRow,
+    place: &Place,
+    there: Option<KeyRow>,
+    marker: KeyRow,
+) -> Result<Op, Stop> {
+    let KeyRow { directory, owner, acl, attributes, .. } = match &there {
+        None => tx.new_directory(bucket, &place.above, false),
+        Some(row) => row.clone(),
+    };
+    let (id, row) = (BucketId(bucket.id), KeyRow { directory, owner, acl, attributes, ..marker });
+    match &there {
+        None => tx.put_entry(id, place, &row)?,
+        Some(before) => {
+            let KeyRow { since, .. } = tx.supersede(id, &place.name, before)?;
+            tx.put_row(id, &place.name, &KeyRow { since, ..row.clone() })?;
+        }
+    }
+    let replaced = there.is_some_and(|row| !row.implicit);
+    let KeyRow { generation, modified_ms, .. } = row;
+    Ok(Op::KeyCommitted(om::KeyCommitted { generation, modified_ms, replaced, ..Default::default() }))
+}
+
+/// Removes a directory's marker, as S3 does: what is below stays.
+pub(crate) fn delete_marker(tx: &mut Tx<'_>, bucket: BucketId, entry: &Entry) -> Result<(), Stop> {
+    if tx.usage(bucket, DirectoryId(entry.row.directory))?.is_empty() {
+        tx.remove_entry(bucket, entry)?;
+        return tx.settle(bucket, &entry.place.above, Emptied::Goes);
+    }
+    let row = KeyRow { implicit: true, ..tx.supersede(bucket, &entry.place.name, &entry.row)? };
+    tx.put_row(bucket, &entry.place.name, &row)
+}
+
+/// Frees at most `limit` entries of the first directory in the queue; directories in it join the queue.
+pub(crate) fn reclaim(tx: &mut Tx<'_>, limit: usize) -> Result<Op, Stop> {
+    let table = deleted::DIRECTORIES;
+    let Some(first) = tx.view.scan(table, Bound::Unbounded, Bound::Unbounded, Direction::Forward)?.next() else {
+        return Ok(empty());
+    };
+    let (queue_key, value) = first?;
+    let mut queued: DeletedDirectoryRow = decode(table, value)?;
+    let DeletedDirectoryRow { not_before_ms, removed, .. } = queued;
+    let (bucket, directory) = (BucketId(queued.bucket), DirectoryId(queued.directory));
+    let prefix = key::key(bucket, &child(directory, b"", false));
+    let (rows, mut more) = next_rows(tx.view, key::TABLE, &prefix, &queued.done, limit)?;
+    for (row_key, value) in rows {
+        if tx.is_full() {
+            more = true;
+            break;
+        }
+        let row: KeyRow = decode(key::TABLE, value)?;
+        if row.directory != 0 {
+            tx.free_directory_as(bucket, DirectoryId(row.directory), not_before_ms, removed);
+        }
+        tx.retire(bucket, row_key.get(8..).unwrap_or_default(), &row, Leaving { removed, not_before_ms })?;
+        tx.batch.delete(key::TABLE, row_key.clone());
+        queued.done = row_key;
+    }
+    if more {
+        tx.batch.put(table, queue_key, encode(&queued));
+        tx.hints.push(Hint::DeletedDirectories);
+    } else {
+        tx.batch.delete(table, queue_key);
+        tx.batch.delete(usage::TABLE, usage::key(bucket, directory));
+        tx.forget_snapshottable(bucket, directory)?;
+    }
+    Ok(empty())
+}

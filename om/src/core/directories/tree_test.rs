@@ -1,0 +1,674 @@
+//! FILE_SYSTEM_OPTIMIZED buckets against a plain model: files and directories by their whole paths, reached as S3 and as a filesystem does.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use ozone_common::ErrorCode;
+use ozone_common::env::{Rng, SeededRng};
+use ozone_common::id::{BucketId, DirectoryId};
+use ozone_consensus::overlay::View;
+use ozone_proto::om::v1 as om;
+
+use super::stat;
+use crate::core::command::*;
+use crate::core::queries::list;
+use crate::core::queries::list_test::model_page;
+use crate::core::test_support::{Lives, World, address, bucket, directory, name, put, seeds};
+use crate::core::{Directories, find_bucket, invariants};
+use crate::tables::{deleted, past, snapshot, usage};
+
+type Path = Vec<u8>;
+
+/// Everything above a path, innermost first.
+fn above(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    (0..path.len()).rev().filter(|at| path[*at] == b'/').map(|at| &path[..at])
+}
+
+fn inside<'a>(path: &'a [u8], directory: &[u8]) -> Option<&'a [u8]> {
+    if directory.is_empty() { Some(path) } else { path.strip_prefix(directory)?.strip_prefix(b"/") }
+}
+
+#[derive(Clone, Default)]
+struct Model {
+    files: BTreeMap<Path, u64>,
+    /// Whether it is implicit.
+    directories: BTreeMap<Path, bool>,
+    /// What a file's or directory's path named first: it goes with it when it is renamed.
+    ids: BTreeMap<Path, u64>,
+    /// Of directories: the marker that was put last.
+    markers: BTreeMap<u64, u64>,
+    /// Who else may do what with each, the bucket (0) included; entries as they are told.
+    lists: BTreeMap<u64, Vec<String>>,
+    next_id: u64,
+}
+
+impl Model {
+    fn is_empty(&self, directory: &[u8]) -> bool {
+        let holds = |path: &Path| inside(path, directory).is_some_and(|rest| !rest.is_empty());
+        !self.files.keys().chain(self.directories.keys()).any(holds)
+    }
+
+    /// What refuses something new at a path, if anything.
+    fn obstacle(&self, path: &[u8], directory: bool) -> Option<ErrorCode> {
+        if above(path).any(|path| self.files.contains_key(path)) || directory && self.files.contains_key(path) {
+            return Some(ErrorCode::NotADirectory);
+        }
+        (!directory && self.directories.contains_key(path)).then_some(ErrorCode::NotAFile)
+    }
+
+    /// What is written anew keeps its list.
+    fn new_id(&mut self, path: &[u8]) {
+        self.next_id += 1;
+        let before = self.ids.insert(path.to_vec(), self.next_id);
+        if let Some(list) = before.and_then(|before| self.lists.remove(&before)) {
+            self.lists.insert(self.next_id, list);
+        }
+    }
+
+    /// What is new has what its directory passes on.
+    fn pass_on(&mut self) {
+        for (path, id) in &self.ids {
+            if self.lists.contains_key(id) {
+                continue;
+            }
+            let parent = above(path).next().map_or(0, |parent| self.ids[parent]);
+            let from = self.lists.get(&parent).into_iter().flatten();
+            let defaults: Vec<String> = from.filter(|entry| entry.ends_with("[DEFAULT]")).cloned().collect();
+            let mut list: Vec<String> = defaults.iter().map(|entry| entry.replace("DEFAULT", "ACCESS")).collect();
+            if self.directories.contains_key(path) {
+                list.extend(defaults);
+            }
+            self.lists.insert(*id, list);
+        }
+    }
+
+    fn make_above(&mut self, path: &[u8], implicit: bool) {
+        for directory in above(path) {
+            if !self.directories.contains_key(directory) {
+                self.new_id(directory);
+            }
+            let known = self.directories.entry(directory.to_vec()).or_insert(implicit);
+            *known &= implicit;
+        }
+    }
+
+    fn make_directory(&mut self, path: &[u8], marker: bool) {
+        if !self.directories.contains_key(path) {
+            self.new_id(path);
+        }
+        self.directories.insert(path.to_vec(), false);
+        if marker {
+            self.next_id += 1;
+            self.markers.insert(self.ids[path], self.next_id);
+        }
+    }
+
+    fn settle(&mut self, path: &[u8], goes: bool) {
+        for directory in above(path).map(<[u8]>::to_vec).collect::<Vec<_>>() {
+            if self.directories.get(&directory) != Some(&true) || !self.is_empty(&directory) {
+                return;
+            }
+            if !goes {
+                self.directories.insert(directory, false);
+                return;
+            }
+            self.directories.remove(&directory);
+        }
+    }
+
+    fn delete_as_s3(&mut self, key: &[u8]) {
+        match key.strip_suffix(b"/") {
+            Some(path) if self.directories.get(path) == Some(&false) => {
+                if self.is_empty(path) {
+                    self.directories.remove(path);
+                    self.settle(path, true);
+                } else {
+                    self.directories.insert(path.to_vec(), true);
+                }
+            }
+            None if self.files.remove(key).is_some() => self.settle(key, true),
+            _ => {}
+        }
+    }
+
+    fn forget_ids(&mut self) {
+        let (files, directories) = (&self.files, &self.directories);
+        self.ids.retain(|path, _| files.contains_key(path) || directories.contains_key(path));
+    }
+
+    fn remove_all(&mut self, path: &[u8]) {
+        self.files.retain(|file, _| file != path && inside(file, path).is_none());
+        self.directories.retain(|directory, _| directory != path && inside(directory, path).is_none());
+        self.forget_ids();
+    }
+
+    fn rename(&mut self, from: &[u8], to: &[u8], replace: bool) -> Option<ErrorCode> {
+        let is_directory = self.directories.contains_key(from);
+        if !is_directory && !self.files.contains_key(from) {
+            return Some(ErrorCode::KeyNotFound);
+        }
+        if above(to).any(|path| self.files.contains_key(path)) {
+            return Some(ErrorCode::NotADirectory);
+        }
+        if above(to).any(|path| !self.directories.contains_key(path)) {
+            return Some(ErrorCode::DirectoryNotFound);
+        }
+        if is_directory && inside(to, from).is_some_and(|rest| !rest.is_empty()) {
+            return Some(ErrorCode::InvalidArgument);
+        }
+        if from == to {
+            return None;
+        }
+        let (file, directory) = (self.files.contains_key(to), self.directories.contains_key(to));
+        if (file || directory) && !replace {
+            return Some(ErrorCode::KeyAlreadyExists);
+        }
+        match (file, directory, is_directory) {
+            (true, _, true) => return Some(ErrorCode::NotADirectory),
+            (_, true, false) => return Some(ErrorCode::NotAFile),
+            (_, true, true) if !self.is_empty(to) => return Some(ErrorCode::DirectoryNotEmpty),
+            _ => {}
+        }
+        self.remove_all(to);
+        let moved = |path: &Path| match path.strip_prefix(from) {
+            Some(rest) if rest.is_empty() || rest[0] == b'/' => [to, rest].concat(),
+            _ => path.clone(),
+        };
+        self.files = std::mem::take(&mut self.files).into_iter().map(|(path, length)| (moved(&path), length)).collect();
+        let directories = std::mem::take(&mut self.directories).into_iter();
+        self.directories = directories.map(|(path, implicit)| (moved(&path), implicit)).collect();
+        self.ids = std::mem::take(&mut self.ids).into_iter().map(|(path, id)| (moved(&path), id)).collect();
+        self.settle(from, false);
+        None
+    }
+
+    /// Bytes of one copy, and names.
+    fn used(&self) -> (u64, u64) {
+        (self.files.values().sum(), (self.files.len() + self.directories.len()) as u64)
+    }
+
+    /// What is there: where (the directory above, and a name there), which, its path, and what can be changed about it.
+    fn entries(&self) -> BTreeMap<(u64, Path, bool), (u64, Path, (u64, &[String]))> {
+        let entry = |path: &Path, is_directory: bool| {
+            let (directory, part) = match path.iter().rposition(|byte| *byte == b'/') {
+                Some(at) => (self.ids[&path[..at]], &path[at + 1..]),
+                None => (0, &path[..]),
+            };
+            let id = self.ids[path];
+            let facts = (self.markers.get(&id).copied().unwrap_or(0), &self.lists[&id][..]);
+            ((directory, part.to_vec(), is_directory), (id, path.clone(), facts))
+        };
+        let files = self.files.keys().map(|path| entry(path, false));
+        files.chain(self.directories.keys().map(|path| entry(path, true))).collect()
+    }
+
+    /// What changed until `later`, by looking at everything.
+    fn diff(&self, later: &Self) -> BTreeSet<(i32, Path, Path)> {
+        let (before, after) = (self.entries(), later.entries());
+        let (had, has): (BTreeSet<u64>, BTreeMap<u64, &Path>) =
+            (before.values().map(|entry| entry.0).collect(), after.values().map(|entry| (entry.0, &entry.1)).collect());
+        let all_later: BTreeSet<u64> = later.directories.keys().map(|path| later.ids[path]).chain([0]).collect();
+        let mut found = BTreeSet::new();
+        let none = Path::new();
+        for place in before.keys().chain(after.keys()) {
+            let (from, to) = (before.get(place), after.get(place));
+            let arrived = to.filter(|to| !had.contains(&to.0));
+            let mut tell = |kind: om::DiffKind, path: &Path, target: &Path| {
+                found.insert((kind as i32, path.clone(), target.clone()));
+            };
+            match (from, to) {
+                (Some(from), Some(to)) if from.0 == to.0 => {
+                    if from.2 != to.2 {
+                        tell(om::DiffKind::Modified, &from.1, &none);
+                    }
+                    continue;
+                }
+                (Some(from), _) => match has.get(&from.0) {
+                    Some(target) => tell(om::DiffKind::Renamed, &from.1, target),
+                    None if arrived.is_some() => {
+                        tell(om::DiffKind::Modified, &from.1, &none);
+                        continue;
+                    }
+                    None if !all_later.contains(&place.0) => {}
+                    None => tell(om::DiffKind::Deleted, &from.1, &none),
+                },
+                _ => {}
+            }
+            if let Some(to) = arrived {
+                tell(om::DiffKind::Created, &to.1, &none);
+            }
+        }
+        found
+    }
+
+    /// Keys as S3 sees them.
+    fn objects(&self) -> BTreeSet<Path> {
+        let markers = self.directories.iter().filter(|(_, implicit)| !**implicit);
+        self.files.keys().cloned().chain(markers.map(|(path, _)| [path, &b"/"[..]].concat())).collect()
+    }
+}
+
+struct Test {
+    world: World,
+    model: Model,
+    rng: SeededRng,
+    at: (String, String),
+    /// Leads to it.
+    link: Address,
+    /// Bytes and names; 0 = none.
+    quota: (u64, u64),
+    /// In the order in which they were made.
+    snapshots: Vec<(String, Model)>,
+    seen: BTreeMap<&'static str, u32>,
+    /// Directories that reads met.
+    known: Directories,
+}
+
+impl Test {
+    fn new(seed: u64) -> Self {
+        let mut world = World::new(seed);
+        let at = ("vol".to_owned(), "buc".to_owned());
+        let create = bucket(address(&at), "o", Layout::FileSystemOptimized);
+        world.run(Command::CreateBucket(create)).unwrap();
+        let link = address(&("other".to_owned(), "link".to_owned()));
+        let create = CreateBucket { source: Some(address(&at)), ..bucket(link.clone(), "l", Layout::ObjectStore) };
+        world.run(Command::CreateBucket(create)).unwrap();
+        // Counted from now on.
+        let change = VolumeChange { quota_bytes: Some(1 << 40), ..VolumeChange::default() };
+        let (volume, by) = (address(&at).volume, Caller { admin: true, ..Caller::default() });
+        world.run(Command::UpdateVolume { volume, by, change }).unwrap();
+        Self {
+            world,
+            model: Model::default(),
+            rng: SeededRng::new(seed),
+            at,
+            link,
+            quota: (0, 0),
+            snapshots: Vec::new(),
+            seen: BTreeMap::new(),
+            known: Directories::default(),
+        }
+    }
+
+    fn pick(&self, of: usize) -> usize {
+        self.rng.below(of as u64) as usize
+    }
+
+    /// One of the bucket's names.
+    fn way(&self) -> Address {
+        if self.pick(3) == 0 { self.link.clone() } else { address(&self.at) }
+    }
+
+    fn path(&self) -> Path {
+        const NAMES: [&[u8]; 4] = [b"a", b"b", b"a.b", b"a0"];
+        let parts: Vec<&[u8]> = (0..1 + self.pick(4)).map(|_| NAMES[self.pick(NAMES.len())]).collect();
+        parts.join(&b'/')
+    }
+
+    fn expect(&mut self, what: &'static str, command: Command, want: Option<ErrorCode>) -> bool {
+        let described = format!("{command:?}");
+        let outcome = self.world.run(command);
+        assert_eq!(outcome.as_ref().err(), want.as_ref(), "{described}");
+        *self.seen.entry(if want.is_none() { what } else { "refused" }).or_default() += 1;
+        want.is_none()
+    }
+
+    /// Runs what makes the tree larger: refused by an obstacle, or else by a quota.
+    fn grow(&mut self, what: &'static str, command: Command, want: Option<ErrorCode>, change: impl FnOnce(&mut Model)) {
+        let mut after = self.model.clone();
+        if want.is_none() {
+            change(&mut after);
+        }
+        let ((had_bytes, had_names), (bytes, names)) = (self.model.used(), after.used());
+        // What is replaced and seen in a snapshot is kept beside.
+        let seen = |id: &u64| self.snapshots.last().is_some_and(|(_, then)| then.ids.values().any(|known| known == id));
+        let replaced = self.model.files.iter().filter(|(path, _)| after.ids.get(*path) != self.model.ids.get(*path));
+        let replaced: u64 = replaced.filter(|(path, _)| seen(&self.model.ids[*path])).map(|(_, length)| length).sum();
+        let kept = self.kept();
+        let (had_bytes, bytes) = (had_bytes + kept, bytes + kept + replaced);
+        let beyond = |quota, had, has| quota != 0 && has > had && has > quota;
+        let exceeds = beyond(self.quota.0, had_bytes, bytes) || beyond(self.quota.1, had_names, names);
+        if self.expect(what, command, want.or(exceeds.then_some(ErrorCode::QuotaExceeded))) {
+            self.model = after;
+        }
+    }
+
+    /// Bytes that snapshots keep.
+    fn kept(&self) -> u64 {
+        let view = View::new(&self.world.store, &self.world.overlay);
+        let bucket = BucketId(find_bucket(&view, &address(&self.at)).unwrap().id);
+        usage::get(&view, bucket, DirectoryId::ROOT).unwrap().kept_bytes
+    }
+
+    fn set_quota(&mut self, address: Address) {
+        let (bytes, names) = (self.pick(3) as u64 * 150, self.pick(3) as u64 * 12);
+        let (used_bytes, used_names) = self.model.used();
+        let used = (used_bytes + self.kept(), used_names);
+        let want = (bytes != 0 && used.0 > bytes || names != 0 && used.1 > names).then_some(ErrorCode::QuotaExceeded);
+        let change = BucketChange { quota_bytes: Some(bytes), quota_names: Some(names), ..Default::default() };
+        let by = Caller { user: "o".into(), ..Caller::default() };
+        if self.expect("quota", Command::UpdateBucket { address, by, change }, want) {
+            self.quota = (bytes, names);
+        }
+    }
+
+    fn snapshot(&mut self, address: Address) {
+        let by = Caller { user: "o".into(), ..Caller::default() };
+        if self.snapshots.len() < 4 && self.pick(3) != 0 {
+            self.model.next_id += 1;
+            let name = format!("snap{}", self.model.next_id);
+            let command = Command::CreateSnapshot { address, by, name: name.clone() };
+            self.expect("snapshot", command, None);
+            self.snapshots.push((name, self.model.clone()));
+        } else if !self.snapshots.is_empty() {
+            let (name, _) = self.snapshots.remove(self.pick(self.snapshots.len()));
+            self.expect("delete snapshot", Command::DeleteSnapshot { address, by, name }, None);
+        }
+    }
+
+    /// Says who may do what with a file or directory, or with the bucket.
+    fn set_list(&mut self, way: Address) {
+        let path = if self.pick(4) == 0 { Path::new() } else { self.path() };
+        let entries = [format!("user:u{}:r[ACCESS]", self.pick(3)), format!("user:d{}:w[DEFAULT]", self.pick(3))];
+        let list = entries[..self.pick(3)].to_vec();
+        let change = AclChange::Set(list.iter().map(|entry| entry.parse().unwrap()).collect());
+        let (object, id) = match &path[..] {
+            b"" => (Object::Bucket(address(&self.at)), Some(0)),
+            path => (Object::Key(way, name(path), None), self.model.ids.get(path).copied()),
+        };
+        let want = id.is_none().then_some(ErrorCode::KeyNotFound);
+        if self.expect("list of rights", Command::ChangeAcl { object, change }, want) {
+            self.model.lists.insert(id.unwrap(), list);
+        }
+    }
+
+    fn step(&mut self) {
+        let (address, path) = (self.way(), self.path());
+        match self.pick(16) {
+            0..=3 => {
+                let want = self.model.obstacle(&path, false);
+                let bytes = Bytes::from(vec![7; self.pick(50)]);
+                let length = bytes.len() as u64;
+                self.grow("put", Command::CommitKey(put(address, &path, "o", bytes)), want, |model| {
+                    model.make_above(&path, true);
+                    model.new_id(&path);
+                    model.files.insert(path, length);
+                });
+            }
+            4 => {
+                let (key, want) = ([&path[..], b"/"].concat(), self.model.obstacle(&path, true));
+                self.grow("marker", Command::CommitKey(put(address, &key, "o", "")), want, |model| {
+                    model.make_above(&path, true);
+                    model.make_directory(&path, true);
+                });
+            }
+            5 => {
+                let want = self.model.obstacle(&path, true);
+                self.grow("mkdir", directory(address, &path), want, |model| {
+                    model.make_above(&path, false);
+                    model.make_directory(&path, false);
+                });
+            }
+            6 | 7 => {
+                let keys: Vec<Path> = (0..1 + self.pick(6))
+                    .map(|_| if self.pick(3) == 0 { [&self.path()[..], b"/"].concat() } else { self.path() })
+                    .collect();
+                let names = keys.iter().map(|key| Ok((name(key), None))).collect();
+                self.expect("delete", Command::DeleteKeys { address, keys: names, bypass: false }, None);
+                // Each is judged by what was there before the command.
+                let before = self.model.objects();
+                let mut once = BTreeSet::new();
+                for key in keys.iter().filter(|key| before.contains(*key)) {
+                    if once.insert(key) {
+                        self.model.delete_as_s3(key);
+                        self.model.forget_ids();
+                    }
+                }
+            }
+            8 | 9 => {
+                let (to, replace) = (self.path(), self.pick(2) == 0);
+                let rename = Rename::plain(address, name(&path), name(&to), replace);
+                let want = self.model.rename(&path, &to, replace);
+                self.expect("rename", Command::Rename(rename), want);
+            }
+            10 => {
+                let recursive = self.pick(2) == 0;
+                let there = self.model.files.contains_key(&path) || self.model.directories.contains_key(&path);
+                let want = match (there, recursive || self.model.is_empty(&path)) {
+                    (false, _) => Some(ErrorCode::KeyNotFound),
+                    (true, false) => Some(ErrorCode::DirectoryNotEmpty),
+                    _ => None,
+                };
+                if self.expect(
+                    "delete path",
+                    Command::DeletePath { address, path: name(&path), recursive, to_trash: false, if_closed_at: 0 },
+                    want,
+                ) {
+                    self.model.remove_all(&path);
+                    self.model.settle(&path, false);
+                }
+            }
+            11 => self.set_quota(crate::core::test_support::address(&self.at)),
+            14 => self.set_list(address),
+            12 => self.snapshot(address),
+            13 => {
+                self.expect("reclaim snapshot", Command::ReclaimSnapshot { limit: 1 + self.pick(5) }, None);
+            }
+            _ => {
+                self.expect("reclaim", Command::ReclaimDirectory { limit: 1 + self.pick(3) }, None);
+            }
+        }
+        self.model.pass_on();
+    }
+
+    /// Who may do what, now or in a snapshot.
+    fn check_lists(&self, store: &dyn ozone_kvstore::Read, way: &Address, folder: &[u8], model: &Model) {
+        for (path, id) in &model.ids {
+            let object = Object::Key(way.clone(), name(&[folder, path].concat()), None);
+            let told = crate::core::identity::acl::get(store, &object).unwrap().entries;
+            assert_eq!((&*told[0], &told[1..]), ("user:o:a[ACCESS]", &model.lists[id][..]), "{object}");
+        }
+    }
+
+    fn check(&mut self) {
+        self.world.apply(0);
+        let store = &self.known.beside(&self.world.store);
+        assert_eq!(invariants::check(store).unwrap(), Vec::<String>::new());
+        let address = self.way();
+        self.check_lists(store, &address, b"", &self.model);
+        // As S3 lists it, in small pages from anywhere.
+        let objects = self.model.objects();
+        for _ in 0..6 {
+            let some =
+                |path: Path| if self.pick(2) == 0 { Path::new() } else { path[..self.pick(path.len() + 1)].to_vec() };
+            let (prefix, mut after) = (some(self.path()), some(self.path()));
+            let delimiter = [&b""[..], b"/", b"a", b"b/"][self.pick(4)].to_vec();
+            let limit = 1 + self.pick(4);
+            for _ in 0..60 {
+                let (want, truncated) = model_page(&objects, &prefix, &delimiter, &after, limit);
+                let request = om::ListKeys {
+                    prefix: prefix.clone().into(),
+                    delimiter: delimiter.clone().into(),
+                    start_after: after.clone().into(),
+                    limit: limit as u32,
+                    bucket: None,
+                    brief: false,
+                };
+                let page = list::keys(store, &address, &request).unwrap();
+                let keys = page.keys.iter().map(|info| (false, info.key.to_vec()));
+                let mut got: Vec<_> = keys.chain(page.common_prefixes.iter().map(|key| (true, key.to_vec()))).collect();
+                got.sort_by(|a, b| a.1.cmp(&b.1));
+                assert_eq!((got, page.truncated), (want, truncated), "{request:?}");
+                after = page.last.to_vec();
+                if !truncated {
+                    break;
+                }
+            }
+        }
+        // As it was, and what changed since.
+        for (at, (snapshot, then)) in self.snapshots.iter().enumerate() {
+            let folder = format!(".snapshot/{snapshot}/").into_bytes();
+            self.check_lists(store, &address, &folder, then);
+            let prefix = [&folder[..], &self.path()[..self.pick(2)]].concat();
+            let request = om::ListKeys { prefix: prefix.clone().into(), ..Default::default() };
+            let listed = list::keys(store, &address, &request).unwrap().keys;
+            let objects = then.objects().into_iter().map(|key| [&folder[..], &key].concat());
+            assert_eq!(
+                listed.iter().map(|info| info.key.to_vec()).collect::<Vec<_>>(),
+                objects.filter(|key| key.starts_with(&prefix)).collect::<Vec<_>>()
+            );
+            for info in listed.iter().filter(|info| !info.is_directory) {
+                let found = crate::core::queries::read::find_key(store, &address, &name(&info.key), Default::default())
+                    .unwrap();
+                let found = crate::core::queries::read::describe_key(store, &name(&info.key), &found, true).unwrap();
+                assert_eq!(found.info.length, then.files[&info.key[folder.len()..]]);
+            }
+            for (later, now) in
+                self.snapshots[at + 1..].iter().map(|(name, model)| (&**name, model)).chain([("", &self.model)])
+            {
+                let request = om::DiffSnapshots { from: snapshot.clone(), to: later.to_owned(), ..Default::default() };
+                let diff = crate::core::snapshots::snapshot::diff(store, &address, &request).unwrap();
+                let told = diff.entries.iter().map(|entry| (entry.kind, entry.path.to_vec(), entry.target.to_vec()));
+                assert_eq!(told.collect::<BTreeSet<_>>(), then.diff(now), "{snapshot} to {later}");
+            }
+        }
+        // As a filesystem sees it.
+        for (path, length) in &self.model.files {
+            assert_eq!(stat::summary(store, &address, Some(&name(path))).unwrap().length, *length);
+        }
+        for directory in self.model.directories.keys().map(|path| &path[..]).chain([&b""[..]]) {
+            let path = (!directory.is_empty()).then(|| name(directory));
+            let summary = stat::summary(store, &address, path.as_ref()).unwrap();
+            let below = |path: &Path| inside(path, directory).is_some();
+            let files: Vec<u64> = self.model.files.iter().filter(|(path, _)| below(path)).map(|(_, n)| *n).collect();
+            let directories = self.model.directories.keys().filter(|path| below(path)).count() as u64;
+            assert_eq!((summary.files, summary.length), (files.len() as u64, files.iter().sum()));
+            assert_eq!(summary.directories, 1 + directories);
+            let child = |path: &Path| inside(path, directory).filter(|rest| !rest.contains(&b'/')).map(<[u8]>::to_vec);
+            let mut want: Vec<Path> = self.model.files.keys().filter_map(child).collect();
+            want.extend(self.model.directories.keys().filter_map(child).map(|path| [&path[..], b"/"].concat()));
+            want.sort();
+            let (mut got, mut after) = (Vec::new(), Bytes::new());
+            loop {
+                let page = stat::list(store, &address, path.as_ref(), &after, 2).unwrap();
+                got.extend(page.keys.iter().map(|info| info.key.to_vec()));
+                after = page.last;
+                if !page.truncated {
+                    break;
+                }
+            }
+            assert_eq!(got, want);
+        }
+    }
+}
+
+/// A rename may make paths longer than new keys can be: what is there is found, moved back and deleted.
+#[test]
+fn what_moved_deep_is_found_there() {
+    let mut test = Test::new(1);
+    let address = address(&test.at);
+    let file = [&vec![b'f'; 200][..], b"/", &[b'g'; 200]].concat();
+    test.world.run(Command::CommitKey(put(address.clone(), &file, "o", "bytes"))).unwrap();
+    let deep = [[b'd'; 250]; 4].join(&b'/');
+    let make = |path: &[u8]| directory(address.clone(), path);
+    test.world.run(make(&deep)).unwrap();
+    let (from, to) = (&file[..200], [&deep[..], b"/x"].concat());
+    let rename = |from: &[u8], to: &[u8]| Command::Rename(Rename::plain(address.clone(), name(from), name(to), false));
+    test.world.run(rename(from, &to)).unwrap();
+    test.world.apply(0);
+    let listed = list::keys(&test.world.store, &address, &om::ListKeys::default()).unwrap().keys;
+    let path = listed.into_iter().find(|info| info.length == 5).unwrap().key;
+    assert!(path.len() > ozone_common::limits::KEY_LENGTH_MAX);
+    assert_eq!(stat::summary(&test.world.store, &address, Some(&name(&path))).unwrap().length, 5);
+    let commit = Command::CommitKey(put(address.clone(), &path, "o", "bytes"));
+    assert_eq!(test.world.run(commit).err(), Some(ErrorCode::InvalidKeyName), "a new one may not be so long");
+    test.world.run(rename(&path, b"short")).unwrap();
+    test.world.run(rename(b"short", &to[..4])).unwrap();
+}
+
+/// A leader that is about to hand over refuses what it executed last, and goes on in its term where nobody took over.
+#[test]
+fn a_directory_that_never_came_about_is_not_remembered() {
+    for same_term in [false, true] {
+        let mut test = Test::new(1);
+        let address = address(&test.at);
+        test.world.apply(0);
+        let before = test.world.sequence;
+        for key in [&b"d/x"[..], b"d/y"] {
+            test.world.run_held(Command::CommitKey(put(address.clone(), key, "o", "bytes"))).unwrap();
+        }
+        test.world.fail_over(before, same_term);
+        test.world.run(Command::CommitKey(put(address.clone(), b"d/z", "o", "bytes"))).unwrap();
+        test.world.apply(0);
+        assert_eq!(invariants::check(&test.world.store).unwrap(), Vec::<String>::new());
+        let listed = list::keys(&test.world.store, &address, &om::ListKeys::default()).unwrap().keys;
+        assert_eq!(listed.iter().map(|info| &info.key[..]).collect::<Vec<_>>(), [b"d/z"]);
+    }
+}
+
+#[test]
+fn random_trees_equal_the_model() {
+    let mut seen = BTreeMap::new();
+    for seed in seeds(60) {
+        let mut test = Test::new(seed);
+        let mut lives = Lives::new();
+        for step in 0..200 {
+            test.step();
+            let now = (test.model.clone(), test.quota, test.snapshots.clone());
+            if let Some(now) = lives.go_on(&mut test.world, &now) {
+                (test.model, test.quota, test.snapshots) = now;
+            }
+            if step % 10 == 9 {
+                test.check();
+            }
+        }
+        while !test.snapshots.is_empty() {
+            test.snapshot(address(&test.at));
+        }
+        // In the end everything goes, and the bucket with it while the rest is freed behind it.
+        let address = address(&test.at);
+        for path in stat::list(&test.world.store, &address, None, b"", 0).unwrap().keys {
+            let path = name(path.key.strip_suffix(b"/").unwrap_or(&path.key));
+            test.expect(
+                "delete path",
+                Command::DeletePath {
+                    address: address.clone(),
+                    path,
+                    recursive: true,
+                    to_trash: false,
+                    if_closed_at: 0,
+                },
+                None,
+            );
+        }
+        test.expect("delete bucket", Command::DeleteBucket { address }, None);
+        for _ in 0..400 {
+            test.expect("reclaim", Command::ReclaimDirectory { limit: 2 }, None);
+            test.expect("reclaim", Command::ReclaimSnapshot { limit: 20 }, None);
+        }
+        test.world.apply(0);
+        assert_eq!(invariants::check(&test.world.store).unwrap(), Vec::<String>::new());
+        let tables = [
+            crate::tables::key::TABLE,
+            crate::tables::usage::TABLE,
+            crate::tables::value::TABLE,
+            deleted::DIRECTORIES,
+            past::TABLE,
+            past::DIRECTORIES,
+            snapshot::CHANGES,
+            snapshot::DELETED,
+        ];
+        for table in tables {
+            let left = ozone_kvstore::Read::scan_prefix(&test.world.store, table, &[], std::ops::Bound::Unbounded);
+            assert_eq!(left.unwrap().count(), 0, "{table:?}");
+        }
+        for (what, count) in test.seen {
+            *seen.entry(what).or_insert(0) += count;
+        }
+    }
+    for what in
+        ["put", "marker", "mkdir", "delete", "rename", "delete path", "quota", "list of rights", "reclaim", "refused"]
+    {
+        assert!(seen[what] > 100, "{seen:?}");
+    }
+}

@@ -1,0 +1,7 @@
+//! Filesystem semantics of keys: open files with their leases, and POSIX attributes.
+
+pub(super) mod attributes;
+pub(crate) mod file;
+
+#[cfg(test)]
+mod file_test;

@@ -1,0 +1,213 @@
+//! Delegation tokens, by the rules of HDFS.
+//!
+//! A token is valid while it has a row that has not expired. Each new token removes some expired ones, so the tables need no background work.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use ozone_common::delegation::{Identifier, verify_secret};
+use ozone_common::{Error, ErrorCode};
+use ozone_kvstore::{Direction, Read};
+use ozone_proto::om::v1::{self as om, om_response::Op};
+
+use crate::core::Stop;
+use crate::core::transaction::{Tx, empty};
+use crate::tables::delegation::{self as rows, TokenRow};
+use crate::tables::meta::{self, Fact};
+use crate::tables::split_u64;
+
+/// How long a token is valid after it was issued or renewed.
+pub(crate) const RENEW_INTERVAL_MS: u64 = 24 * 3_600_000;
+/// How long it is valid at most.
+const LIFE_MAX_MS: u64 = 7 * RENEW_INTERVAL_MS;
+/// LIMIT: tokens of a cluster.
+const TOKENS_MAX: u64 = 1_000_000;
+/// LIMIT: expired tokens that one command removes.
+const SWEEP_MAX: usize = 64;
+
+/// What happens to a token.
+#[derive(Clone, Debug)]
+pub enum TokenChange {
+    /// The caller gets a new one.
+    Issue {
+        /// Who may renew it; empty = nobody.
+        renewer: String,
+        /// Random.
+        password: Bytes,
+    },
+    /// It is valid for another interval.
+    Renew(om::RenewToken),
+    /// It ends.
+    Cancel(om::CancelToken),
+}
+
+pub(crate) fn change(tx: &mut Tx<'_>, change: TokenChange) -> Result<Op, Stop> {
+    match change {
+        TokenChange::Issue { renewer, password } => issue(tx, renewer, password),
+        TokenChange::Renew(request) => renew(tx, request),
+        TokenChange::Cancel(request) => cancel(tx, &request),
+    }
+}
+
+fn issue(tx: &mut Tx<'_>, renewer: String, password: Bytes) -> Result<Op, Stop> {
+    let removed = remove_expired(tx)?;
+    let count = meta::get(tx.view, Fact::Tokens)?.saturating_sub(removed);
+    if count >= TOKENS_MAX {
+        let text = format!("there are {TOKENS_MAX} delegation tokens already; cancel those that are not needed");
+        return Err(Error::new(ErrorCode::LimitExceeded, text).into());
+    }
+    meta::put(&mut tx.batch, Fact::Tokens, count + 1);
+    let token = Identifier {
+        owner: tx.by.user.clone(),
+        renewer,
+        issued_ms: tx.stamp.now_ms,
+        expires_max_ms: tx.stamp.now_ms + LIFE_MAX_MS,
+        sequence: tx.stamp.sequence % (1 << 31),
+    };
+    Ok(begin_interval(tx, &token, password))
+}
+
+fn renew(tx: &mut Tx<'_>, request: om::RenewToken) -> Result<Op, Stop> {
+    let (token, row) = find(tx.view, &request.identifier, tx.stamp.now_ms)?;
+    verify_secret(&row.password, &request.password)?;
+    require_caller(tx, &[&token.renewer], "only its renewer may renew a token")?;
+    rows::delete(&mut tx.batch, &request.identifier, row.expires_ms);
+    Ok(begin_interval(tx, &token, row.password))
+}
+
+fn cancel(tx: &mut Tx<'_>, request: &om::CancelToken) -> Result<Op, Stop> {
+    let (token, row) = find(tx.view, &request.identifier, tx.stamp.now_ms)?;
+    verify_secret(&row.password, &request.password)?;
+    require_caller(tx, &[&token.owner, &token.renewer], "only its owner or renewer may cancel a token")?;
+    rows::delete(&mut tx.batch, &request.identifier, row.expires_ms);
+    let count = meta::get(tx.view, Fact::Tokens)?;
+    meta::put(&mut tx.batch, Fact::Tokens, count.saturating_sub(1));
+    Ok(empty())
+}
+
+/// Finds a token that is valid.
+pub(crate) fn find(view: &dyn Read, identifier: &[u8], now_ms: u64) -> Result<(Identifier, TokenRow), Stop> {
+    let token = Identifier::decode(identifier)?;
+    match rows::get(view, identifier)? {
+        Some(row) if now_ms < row.expires_ms => Ok((token, row)),
+        _ => Err(Error::new(ErrorCode::InvalidToken, format!("{token} is expired, cancelled or unknown")).into()),
+    }
+}
+
+fn require_caller(tx: &Tx<'_>, allowed: &[&String], rule: &str) -> Result<(), Error> {
+    let user = &tx.by.user;
+    match !user.is_empty() && allowed.contains(&user) {
+        true => Ok(()),
+        false => Err(Error::new(ErrorCode::PermissionDenied, format!("{rule}, not user `{user}`"))),
+    }
+}
+
+/// Stores a token as valid from now on, and answers with it.
+fn begin_interval(tx: &mut Tx<'_>, token: &Identifier, password: Bytes) -> Op {
+    let (identifier, expires_ms) = (token.encode(), token.expires_max_ms.min(tx.stamp.now_ms + RENEW_INTERVAL_MS));
+    rows::put(&mut tx.batch, &identifier, &TokenRow { password: password.clone(), expires_ms });
+    Op::DelegationToken(om::DelegationToken { identifier, password, expires_ms, admin: false })
+}
+
+/// Removes the tokens that expired first, and counts them.
+fn remove_expired(tx: &mut Tx<'_>) -> Result<u64, Stop> {
+    let (view, end) = (tx.view, (tx.expiry_ms + 1).to_be_bytes());
+    let expired = view.scan(rows::EXPIRIES, Bound::Unbounded, Bound::Excluded(&end[..]), Direction::Forward)?;
+    let mut count = 0;
+    for row in expired.take(SWEEP_MAX) {
+        let (key, _) = row?;
+        let (expires_ms, identifier) = split_u64(rows::EXPIRIES, &key)?;
+        rows::delete(&mut tx.batch, identifier, expires_ms);
+        count += 1;
+    }
+    Ok(count)
+}
+
+#[cfg(test)]
+mod tests {
+    use ozone_kvstore::{Batch, Store};
+
+    use super::*;
+    use crate::core::command::{Caller, Change, Command};
+    use crate::core::invariants;
+    use crate::core::test_support::World;
+
+    fn run(world: &mut World, user: &str, change: TokenChange) -> Result<om::DelegationToken, ErrorCode> {
+        let by = Caller { user: user.into(), ..Caller::default() };
+        match world.run(Change { by, needs: Vec::new(), command: Command::Token(change) })? {
+            Op::DelegationToken(token) => Ok(token),
+            _ => Ok(om::DelegationToken::default()),
+        }
+    }
+
+    fn issued(world: &mut World, renewer: &str) -> Result<om::DelegationToken, ErrorCode> {
+        run(world, "alice", TokenChange::Issue { renewer: renewer.into(), password: "pw".into() })
+    }
+
+    fn renewal(token: &om::DelegationToken) -> TokenChange {
+        TokenChange::Renew(om::RenewToken { identifier: token.identifier.clone(), password: token.password.clone() })
+    }
+
+    fn cancellation(token: &om::DelegationToken) -> TokenChange {
+        TokenChange::Cancel(om::CancelToken { identifier: token.identifier.clone(), password: token.password.clone() })
+    }
+
+    fn stored(world: &mut World) -> u64 {
+        world.apply(0);
+        assert_eq!(invariants::check(&world.store).unwrap(), Vec::<String>::new());
+        meta::get(&world.store, Fact::Tokens).unwrap()
+    }
+
+    #[test]
+    fn the_renewer_renews_and_owner_or_renewer_cancel() {
+        let world = &mut World::new(1);
+        let [first, second, fixed] = ["yarn", "yarn", ""].map(|renewer| issued(world, renewer).unwrap());
+        let forged = om::DelegationToken { password: "guess".into(), ..first.clone() };
+        let (denied, invalid) = (Some(ErrorCode::PermissionDenied), Some(ErrorCode::InvalidToken));
+        for (user, change, refusal) in [
+            ("alice", renewal(&first), denied),
+            ("", renewal(&fixed), denied),
+            ("bob", cancellation(&first), denied),
+            ("yarn", renewal(&forged), invalid),
+            ("yarn", cancellation(&forged), invalid),
+            ("yarn", renewal(&first), None),
+            ("yarn", cancellation(&first), None),
+            ("alice", cancellation(&second), None),
+            ("alice", cancellation(&second), invalid),
+            ("yarn", renewal(&first), invalid),
+        ] {
+            assert_eq!(run(world, user, change.clone()).err(), refusal, "{user} {change:?}");
+        }
+        assert_eq!(stored(world), 1);
+    }
+
+    #[test]
+    fn a_token_lasts_a_day_or_with_renewals_a_week_and_is_then_removed() {
+        let world = &mut World::new(2);
+        let [kept, left] = ["yarn", "yarn"].map(|renewer| issued(world, renewer).unwrap());
+        let end_ms = world.now_ms + LIFE_MAX_MS;
+        for _ in 0..7 {
+            world.now_ms += RENEW_INTERVAL_MS - 1;
+            let renewed = run(world, "yarn", renewal(&kept)).unwrap();
+            assert_eq!(renewed.expires_ms, end_ms.min(world.now_ms + RENEW_INTERVAL_MS));
+        }
+        assert_eq!(run(world, "yarn", renewal(&left)).err(), Some(ErrorCode::InvalidToken));
+        world.now_ms = end_ms;
+        assert_eq!(run(world, "yarn", renewal(&kept)).err(), Some(ErrorCode::InvalidToken));
+        assert_eq!(stored(world), 2);
+        issued(world, "").unwrap();
+        assert_eq!(stored(world), 1);
+    }
+
+    #[test]
+    fn at_the_bound_an_expired_token_makes_room() {
+        let world = &mut World::new(3);
+        let mut batch = Batch::new();
+        meta::put(&mut batch, Fact::Tokens, TOKENS_MAX - 1);
+        world.store.write(&batch).unwrap();
+        issued(world, "").unwrap();
+        assert_eq!(issued(world, "").err(), Some(ErrorCode::LimitExceeded));
+        world.now_ms += RENEW_INTERVAL_MS;
+        issued(world, "").unwrap();
+    }
+}

@@ -1,0 +1,10 @@
+//! Users and their permissions: S3 secrets, delegation tokens, IAM policies, tenants and native ACLs.
+
+pub(crate) mod acl;
+pub(crate) mod delegation;
+pub(crate) mod policy;
+pub(super) mod secret;
+pub(crate) mod tenant;
+
+#[cfg(test)]
+mod acl_test;

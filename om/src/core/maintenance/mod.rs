@@ -1,0 +1,5 @@
+//! Commands that maintain the OM's own state: purging deleted blocks, rollback marks and timestamp repair.
+
+pub(super) mod purge;
+pub(super) mod rollback;
+pub(crate) mod time_repair;

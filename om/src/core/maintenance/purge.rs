@@ -1,0 +1,106 @@
+//! What the background loops of the leader log: blocks handed over, parts reclaimed.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use ozone_common::Error;
+use ozone_common::id::BucketId;
+use ozone_kvstore::{Read, Table};
+use ozone_proto::om::v1::om_response::Op;
+
+use crate::core::transaction::{Tx, empty};
+use crate::core::{Hint, Stop};
+use crate::tables::deleted::{self, BlockSpan, DeletedPartsRow, DeletedRow};
+use crate::tables::part::{self, PartRow};
+use crate::tables::upload::UploadId;
+use crate::tables::{corrupt, decode, encode};
+
+/// Forgets rows of `deleted` that the SCM has: one range delete.
+pub(crate) fn purged(tx: &mut Tx<'_>, from: u64, through: u64) -> Result<Op, Stop> {
+    let end = through.checked_add(1).filter(|end| *end > from);
+    let end = end.ok_or_else(|| Error::invalid(format!("rows {from} to {through} are none")))?;
+    tx.batch.delete_range(deleted::TABLE, deleted::key(from).to_vec(), deleted::key(end).to_vec());
+    Ok(empty())
+}
+
+/// Takes `blocks`, which are sorted, out of the rows `from..=through` of `deleted` and queues them again.
+pub(crate) fn defer(tx: &mut Tx<'_>, from: u64, through: u64, blocks: &[u64]) -> Result<Op, Stop> {
+    let (from, through) = (deleted::key(from), deleted::key(through));
+    let (view, forward) = (tx.view, ozone_kvstore::Direction::Forward);
+    for entry in view.scan(deleted::TABLE, Bound::Included(&from[..]), Bound::Included(&through[..]), forward)? {
+        let (key, value) = entry?;
+        let row: DeletedRow = decode(deleted::TABLE, value)?;
+        let (mut kept, mut deferred) = (Vec::new(), Vec::new());
+        for span in row.ranges {
+            let (mut next, end) = (span.first, span.first + span.count());
+            let within = blocks.iter().skip(blocks.partition_point(|block| *block < span.first));
+            for &block in within.take_while(|block| **block < end) {
+                kept.extend(span_of(next, block));
+                deferred.push(BlockSpan { first: block, more: 0 });
+                next = block + 1;
+            }
+            kept.extend(span_of(next, end));
+        }
+        if deferred.is_empty() {
+            continue;
+        }
+        tx.free(deferred);
+        match kept.is_empty() {
+            true => tx.batch.delete(deleted::TABLE, key),
+            false => tx.batch.put(deleted::TABLE, key, encode(&DeletedRow { ranges: kept, ..row })),
+        }
+    }
+    Ok(empty())
+}
+
+/// Returns the span of the blocks `first..end`, unless it is empty.
+fn span_of(first: u64, end: u64) -> Option<BlockSpan> {
+    (first < end).then(|| BlockSpan { first, more: (end - first - 1) as u32 })
+}
+
+/// Moves the blocks of at most `limit` parts of the first upload in the queue to `deleted`, and takes the upload off
+/// the queue where those were the last.
+pub(crate) fn reclaim_parts(tx: &mut Tx<'_>, limit: usize) -> Result<Op, Stop> {
+    let first =
+        tx.view.scan(deleted::PARTS, Bound::Unbounded, Bound::Unbounded, ozone_kvstore::Direction::Forward)?.next();
+    let Some((queue_key, value)) = first.transpose()? else {
+        return Ok(empty());
+    };
+    let mut row: DeletedPartsRow = decode(deleted::PARTS, value)?;
+    let upload =
+        UploadId::from_slice(&row.upload).ok_or_else(|| corrupt(deleted::PARTS, "an upload id not of 16 bytes"))?;
+    let prefix = part::prefix(BucketId(row.bucket), upload);
+    let (rows, mut more) = next_rows(tx.view, part::TABLE, &prefix, &row.done, limit)?;
+    for (key, value) in rows {
+        if tx.is_full() {
+            more = true;
+            break;
+        }
+        let part: PartRow = decode(part::TABLE, value)?;
+        let spans = part.slices.iter().map(|slice| BlockSpan { first: slice.block, more: 0 });
+        tx.free_not_before(spans, row.not_before_ms);
+        tx.batch.delete(part::TABLE, key.clone());
+        row.done = key;
+    }
+    if more {
+        tx.batch.put(deleted::PARTS, queue_key, encode(&row));
+        tx.hints.push(Hint::DeletedParts);
+    } else {
+        tx.batch.delete(deleted::PARTS, queue_key);
+    }
+    Ok(empty())
+}
+
+/// At most `limit` rows below `prefix` that come after the row `done`, and whether there are more.
+pub(crate) fn next_rows(
+    view: &dyn Read,
+    table: Table,
+    prefix: &[u8],
+    done: &[u8],
+    limit: usize,
+) -> Result<(Vec<(Bytes, Bytes)>, bool), Stop> {
+    let after = if done.is_empty() { Bound::Unbounded } else { Bound::Excluded(done) };
+    let mut rows = view.scan_prefix(table, prefix, after)?;
+    let taken = rows.by_ref().take(limit.max(1)).collect::<Result<_, _>>()?;
+    Ok((taken, rows.next().transpose()?.is_some()))
+}

@@ -1,0 +1,124 @@
+//! Moves times that a wrong clock left in the future back to the present.
+//!
+//! A time is in the future if no command executed now could have written it. Such a row would keep blocks from being
+//! freed, or keep a grant, lease, upload or token alive, until that time. Dates and retention periods of objects are
+//! never changed.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use ozone_kvstore::{Direction, Read, Result, Table};
+use ozone_proto::om::v1::om_response::Op;
+use prost::Message;
+
+use crate::core::identity::delegation::RENEW_INTERVAL_MS;
+use crate::core::transaction::{Tx, empty};
+use crate::core::{Hint, Stop};
+use crate::tables::delegation::{self, TokenRow};
+use crate::tables::deleted::{self, DeletedDirectoryRow, DeletedPartsRow, DeletedRow};
+use crate::tables::grant::{self, GrantRow};
+use crate::tables::open::{self, HolderRow};
+use crate::tables::upload::{self, UploadRow};
+use crate::tables::{decode, encode};
+
+/// Times up to this many milliseconds too late are left alone: the clocks of successive leaders differ a little.
+pub(crate) const SLACK_MS: u64 = 15_000;
+/// LIMIT: rows that one step scans.
+const SCANNED_MAX: usize = 10_000;
+/// LIMIT: bytes of the rows that one command rewrites, apart from its last row.
+const REWRITTEN_BYTES_MAX: usize = 64 << 10;
+
+/// The tables whose rows contain a deadline. The queues that feed `deleted` come before it.
+pub(crate) const TABLES: [Table; 7] = [
+    deleted::DIRECTORIES,
+    deleted::PARTS,
+    deleted::TABLE,
+    grant::TABLE,
+    open::HOLDERS,
+    upload::TABLE,
+    delegation::TABLE,
+];
+
+/// Rows of one table to repair.
+#[derive(Clone, PartialEq, Debug)]
+pub struct TimeRepair {
+    pub(crate) table: Table,
+    pub(crate) keys: Vec<Bytes>,
+    pub(crate) lifetimes: Lifetimes,
+}
+
+/// How far after its command a deadline may be, in milliseconds.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(crate) struct Lifetimes {
+    pub read_token_ms: u64,
+    pub grant_ms: u64,
+}
+
+/// Returns the row with its time set to `latest_ms`, if the time is later than that.
+fn clamp<R: Message + Default>(
+    table: Table,
+    value: Bytes,
+    latest_ms: u64,
+    time: impl Fn(&mut R) -> &mut u64,
+) -> Result<Option<Bytes>> {
+    let mut row: R = decode(table, value)?;
+    let before_ms = std::mem::replace(time(&mut row), latest_ms);
+    Ok((before_ms > latest_ms.saturating_add(SLACK_MS)).then(|| encode(&row)))
+}
+
+/// Returns the repaired form of a row, if it needs repair.
+fn repaired(table: Table, value: Bytes, now_ms: u64, lifetimes: Lifetimes) -> Result<Option<Bytes>> {
+    let (freed_ms, granted_ms) =
+        (now_ms.saturating_add(lifetimes.read_token_ms), now_ms.saturating_add(lifetimes.grant_ms));
+    match table {
+        deleted::DIRECTORIES => clamp(table, value, freed_ms, |row: &mut DeletedDirectoryRow| &mut row.not_before_ms),
+        deleted::PARTS => clamp(table, value, freed_ms, |row: &mut DeletedPartsRow| &mut row.not_before_ms),
+        deleted::TABLE => clamp(table, value, freed_ms, |row: &mut DeletedRow| &mut row.not_before_ms),
+        grant::TABLE => clamp(table, value, granted_ms, |row: &mut GrantRow| &mut row.expires_ms),
+        open::HOLDERS => clamp(table, value, now_ms, |row: &mut HolderRow| &mut row.renewed_ms),
+        upload::TABLE => clamp(table, value, now_ms, |row: &mut UploadRow| &mut row.initiated_ms),
+        delegation::TABLE => clamp(table, value, now_ms + RENEW_INTERVAL_MS, |row: &mut TokenRow| &mut row.expires_ms),
+        _ => Ok(None),
+    }
+}
+
+/// Scans a part of a table, from the key after `after`. Returns what to repair, and where to go on unless it ended.
+pub(crate) fn plan(
+    view: &dyn Read,
+    table: Table,
+    after: &[u8],
+    now_ms: u64,
+    lifetimes: Lifetimes,
+) -> Result<(TimeRepair, Option<Bytes>)> {
+    let (mut repair, mut bytes) = (TimeRepair { table, keys: Vec::new(), lifetimes }, 0);
+    for (at, entry) in view.scan(table, Bound::Excluded(after), Bound::Unbounded, Direction::Forward)?.enumerate() {
+        let (key, value) = entry?;
+        if let Some(row) = repaired(table, value, now_ms, lifetimes)? {
+            bytes += key.len() + row.len();
+            repair.keys.push(key.clone());
+        }
+        if at + 1 == SCANNED_MAX || bytes >= REWRITTEN_BYTES_MAX {
+            return Ok((repair, Some(key)));
+        }
+    }
+    Ok((repair, None))
+}
+
+/// Repairs the rows that still need it.
+pub(crate) fn repair(
+    tx: &mut Tx<'_>,
+    TimeRepair { table, keys, lifetimes }: TimeRepair,
+) -> std::result::Result<Op, Stop> {
+    for key in keys {
+        let Some(old) = tx.view.get(table, &key)? else { continue };
+        let Some(new) = repaired(table, old.clone(), tx.stamp.now_ms, lifetimes)? else { continue };
+        if table == delegation::TABLE {
+            delegation::delete(&mut tx.batch, &key, decode::<TokenRow>(table, old)?.expires_ms);
+            delegation::put(&mut tx.batch, &key, &decode(table, new)?);
+        } else {
+            tx.batch.put(table, key, new);
+        }
+    }
+    tx.hints.extend([Hint::Deleted, Hint::Grants]);
+    Ok(empty())
+}

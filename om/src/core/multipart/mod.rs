@@ -1,0 +1,7 @@
+//! Multipart uploads and the checksums of the objects that they create.
+
+pub(super) mod checksum;
+pub(super) mod upload;
+
+#[cfg(test)]
+mod upload_test;

@@ -1,0 +1,88 @@
+//! An upload of as many parts as there may be. Here its 49 GiB are only numbers.
+
+use bytes::Bytes;
+use ozone_common::id::{BucketId, ContainerId, GrantId};
+use ozone_common::limits::{PART_LENGTH_MIN, PART_NUMBER_MAX};
+use ozone_common::replication::Replication;
+use ozone_proto::common::v1::Block;
+use ozone_proto::om::v1::{CompletedPart, om_response::Op};
+
+use crate::core::command::*;
+use crate::core::test_support::{World, address, bucket, client, name};
+use crate::core::{find_bucket, invariants};
+use crate::tables::grant::GrantRange;
+use crate::tables::key;
+use crate::tables::upload::UploadId;
+
+/// A block for each part, with its grant.
+fn blocks(world: &mut World) -> Vec<(Block, GrantId)> {
+    const COUNT: u32 = 500;
+    let mut blocks = Vec::new();
+    for container in 1..=u64::from(PART_NUMBER_MAX / COUNT) {
+        let granted = world.run(Command::AcquireGrant(AcquireGrant {
+            holder: client(0),
+            replication: Replication::THREE,
+            max_block_length: PART_LENGTH_MIN,
+            ranges: vec![GrantRange { container, first_local: 1, count: COUNT, epoch: 1, epoch_raised: 0 }],
+            life_ms: 600_000,
+            min_replicas: 1,
+        }));
+        let Ok(Op::Grant(grant)) = granted else { panic!("{granted:?}") };
+        for local in 1..=COUNT {
+            let id = ContainerId::new(container).unwrap().block(local).unwrap().get();
+            blocks.push((Block { id, epoch: 1, length: PART_LENGTH_MIN, crc32c: 0 }, GrantId(grant.id)));
+        }
+    }
+    blocks
+}
+
+#[test]
+fn ten_thousand_parts_become_one_key() {
+    let mut world = World::new(1);
+    let at = address(&("s3v".into(), "bucket".into()));
+    world.run(Command::CreateBucket(bucket(at.clone(), "alice", Layout::ObjectStore))).unwrap();
+    let begun = world.run(Command::InitiateUpload(InitiateUpload {
+        address: at.clone(),
+        key: name(b"key"),
+        owner: "alice".into(),
+        facts: Facts::default(),
+        random: 1,
+    }));
+    let Ok(Op::UploadInitiated(begun)) = begun else { panic!("{begun:?}") };
+    let upload = UploadId::parse(&begun.upload).unwrap();
+    let mut parts = Vec::new();
+    for (part, (block, grant)) in (1u16..).zip(blocks(&mut world)) {
+        let md5 = Bytes::copy_from_slice(&u128::from(part).to_be_bytes());
+        parts.push(CompletedPart { part: u32::from(part), md5: md5.clone(), checksum: None });
+        let commit = CommitPart {
+            holder: client(0),
+            address: at.clone(),
+            key: name(b"key"),
+            upload,
+            part,
+            length: PART_LENGTH_MIN,
+            md5,
+            checksum: None,
+            salt: Bytes::new(),
+            overhead: 0,
+            blocks: vec![block],
+            grants: vec![grant],
+        };
+        world.run(Command::CommitPart(commit)).unwrap();
+    }
+    let complete = CompleteUpload {
+        address: at.clone(),
+        key: name(b"key"),
+        upload,
+        parts,
+        checksum: None,
+        expected_length: 0,
+        conditions: Conditions::default(),
+    };
+    world.run(Command::CompleteUpload(complete)).unwrap();
+    world.apply(0);
+    let id = BucketId(find_bucket(&world.store, &at).unwrap().id);
+    let row = key::get(&world.store, id, b"key").unwrap().unwrap();
+    assert_eq!((row.etag_parts, row.length), (10_000, 10_000 * PART_LENGTH_MIN));
+    assert_eq!(invariants::check(&world.store).unwrap(), Vec::<String>::new());
+}

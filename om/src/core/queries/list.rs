@@ -1,0 +1,347 @@
+//! Listings: pages in key order, of which the cost follows the page.
+//!
+//! Under a delimiter keys that share what stands before its first occurrence after the prefix are one entry, and the scan goes on behind
+//! them by seeking; how many there are does not matter. Positions are exclusive: everything on a page is greater than `start_after`,
+//! common prefixes too, so a page's last entry is the next page's start.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use ozone_common::id::{BucketId, DirectoryId};
+use ozone_common::limits::LIST_LIMIT_MAX;
+use ozone_common::name::KeyName;
+use ozone_kvstore::{Direction, Read, Rows, Table, prefix_end};
+use ozone_proto::om::v1 as om;
+
+use super::read::{brief_key_info, bucket_info, inline_max, key_info, part_info, volume_info};
+use super::walk::Walk;
+use crate::core::Stop;
+use crate::core::buckets::quota;
+use crate::core::command::Address;
+use crate::core::multipart::upload::no_upload;
+use crate::core::snapshots::snapshot;
+use crate::core::transaction::{find_bucket, no_volume};
+use crate::tables::bucket::{self, BucketRow};
+use crate::tables::key::unpack_meta;
+use crate::tables::part::{self, PartRow};
+use crate::tables::upload::{self, UploadId, UploadRow};
+use crate::tables::volume::{self, VolumeRow};
+use crate::tables::{decode, usage};
+
+/// A page of more keys will likely be full, and gets its room at once.
+const FEW: usize = 32;
+
+/// LIMIT: entries of a page.
+pub(crate) fn page_limit(asked: u32) -> usize {
+    if asked == 0 { LIST_LIMIT_MAX as usize } else { asked.min(LIST_LIMIT_MAX) as usize }
+}
+
+/// Rows whose keys begin with `prefix`, from `from` on where that is not below; nothing where it is beyond them.
+pub(crate) fn scan_from<'a>(
+    view: &'a dyn Read,
+    table: Table,
+    prefix: &[u8],
+    from: Bound<&[u8]>,
+) -> ozone_kvstore::Result<Rows<'a>> {
+    let start = match from {
+        Bound::Included(key) | Bound::Excluded(key) if key >= prefix => from,
+        _ => Bound::Included(prefix),
+    };
+    let end = prefix_end(prefix);
+    if let (Bound::Included(key) | Bound::Excluded(key), Some(end)) = (start, &end)
+        && key >= end.as_slice()
+    {
+        return Ok(Box::new(std::iter::empty()));
+    }
+    view.scan(table, start, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded), Direction::Forward)
+}
+
+/// The common prefix that a key falls under: up to and including the first delimiter after the prefix.
+pub(crate) fn common_prefix<'a>(key: &'a [u8], prefix: &[u8], delimiter: &[u8]) -> Option<&'a [u8]> {
+    if delimiter.is_empty() {
+        return None;
+    }
+    let rest = key.strip_prefix(prefix)?;
+    let at = match delimiter {
+        [byte] => rest.iter().position(|b| b == byte),
+        _ => rest.windows(delimiter.len()).position(|window| window == delimiter),
+    }?;
+    key.get(..prefix.len() + at + delimiter.len())
+}
+
+/// A row of a listing.
+enum Entry<T> {
+    /// A key of the table.
+    Row(T),
+    /// Many of them.
+    Common(Bytes),
+}
+
+/// Where a listing's table is and how its row keys are made.
+struct Scan<'a> {
+    view: &'a dyn Read,
+    table: Table,
+    /// Row key that all rows with a given beginning of the name have in common.
+    row_prefix: &'a dyn Fn(&[u8]) -> Vec<u8>,
+    /// The name in a row's key.
+    name: &'a dyn Fn(&[u8]) -> ozone_kvstore::Result<Bytes>,
+}
+
+impl Scan<'_> {
+    /// Calls `take` for each entry in order from `from` (a bound on row keys) on, until it says that the page is full. Answers whether it did.
+    fn run(
+        &self,
+        prefix: &[u8],
+        delimiter: &[u8],
+        from: Bound<Vec<u8>>,
+        mut take: impl FnMut(Entry<(Bytes, Bytes, Bytes)>) -> Result<bool, Stop>,
+    ) -> Result<bool, Stop> {
+        let whole = (self.row_prefix)(prefix);
+        let mut from = from;
+        'seek: loop {
+            let bound = match &from {
+                Bound::Included(key) => Bound::Included(key.as_slice()),
+                Bound::Excluded(key) => Bound::Excluded(key.as_slice()),
+                Bound::Unbounded => Bound::Unbounded,
+            };
+            for row in scan_from(self.view, self.table, &whole, bound)? {
+                let (row_key, row_value) = row?;
+                let name = (self.name)(&row_key)?;
+                match common_prefix(&name, prefix, delimiter) {
+                    Some(common) => {
+                        let common = name.slice(..common.len());
+                        let next = prefix_end(&(self.row_prefix)(&common));
+                        if !take(Entry::Common(common))? {
+                            return Ok(true);
+                        }
+                        match next {
+                            Some(next) => from = Bound::Included(next),
+                            None => return Ok(false),
+                        }
+                        continue 'seek;
+                    }
+                    None => {
+                        if !take(Entry::Row((name, row_key, row_value)))? {
+                            return Ok(true);
+                        }
+                    }
+                }
+            }
+            return Ok(false);
+        }
+    }
+
+    /// Where a page after `marker` begins where the marker is, or lies under, a common prefix.
+    fn after_common(&self, prefix: &[u8], delimiter: &[u8], marker: &[u8]) -> Option<Bound<Vec<u8>>> {
+        let common = common_prefix(marker, prefix, delimiter)?;
+        prefix_end(&(self.row_prefix)(common)).map(Bound::Included)
+    }
+}
+
+/// A page of keys. Implicit directories are not listed; they hold something that is.
+pub(crate) fn keys(view: &dyn Read, address: &Address, request: &om::ListKeys) -> Result<om::KeyList, Stop> {
+    let bucket = find_bucket(view, address)?;
+    let om::ListKeys { prefix, delimiter, start_after, .. } = request;
+    let limit = page_limit(request.limit);
+    let snapshot::Resolved { moment, path, rest_length } = match snapshot::resolve(view, &bucket, prefix) {
+        Err(Stop::Refused(_)) => return Ok(om::KeyList::default()),
+        resolved => resolved?,
+    };
+    // Within a snapshot names are those of then, and are answered as they were asked for.
+    let (above, root) = (prefix.slice(..prefix.len() - rest_length), &path[..path.len() - rest_length]);
+    if !root.is_empty() && !root.ends_with(b"/") {
+        // As a prefix it would match the directory's neighbours, which its snapshot does not show.
+        return Ok(om::KeyList::default());
+    }
+    let whole = |name: Bytes| if above.is_empty() { name } else { [&above[..], &name[root.len()..]].concat().into() };
+    let marker = match start_after.strip_prefix(&above[..]) {
+        Some(marker) => [root, marker].concat(),
+        None if start_after < &above => Vec::new(),
+        None => return Ok(om::KeyList::default()),
+    };
+    let (prefix, marker) = (&path[..], &marker[..]);
+    let behind = common_prefix(marker, prefix, delimiter).map(prefix_end);
+    let from = match &behind {
+        Some(None) => return Ok(om::KeyList::default()),
+        Some(Some(name)) => Bound::Included(&name[..]),
+        None if marker < prefix => Bound::Included(prefix),
+        None if marker.is_empty() => Bound::Unbounded,
+        None => Bound::Excluded(marker),
+    };
+    let mut walk = Walk::from(view, &bucket, from, moment)?.within(prefix);
+    let mut page = om::KeyList::default();
+    while let Some((name, row)) = walk.next()? {
+        if !name.starts_with(prefix) {
+            // Above the prefix, or behind it.
+            if name[..] > prefix[..] {
+                break;
+            }
+            continue;
+        }
+        let common = common_prefix(&name, prefix, delimiter).map(|common| name.slice(..common.len()));
+        if common.is_none() && row.implicit {
+            continue;
+        }
+        if page.keys.len() + page.common_prefixes.len() == limit {
+            page.truncated = true;
+            break;
+        }
+        match common {
+            None => {
+                page.last = whole(name);
+                if page.keys.len() == FEW {
+                    page.keys.reserve_exact(limit - FEW);
+                }
+                page.keys.push(match request.brief {
+                    true => brief_key_info(page.last.clone(), row, &bucket),
+                    false => key_info(page.last.clone(), &row, &bucket, false),
+                });
+            }
+            Some(common) => {
+                let next = prefix_end(&common);
+                if common == name && row.directory != 0 {
+                    walk.skip();
+                } else if let Some(next) = &next {
+                    walk = Walk::from(view, &bucket, Bound::Included(next), moment)?.within(prefix);
+                }
+                page.last = whole(common);
+                page.common_prefixes.push(page.last.clone());
+                if next.is_none() {
+                    break;
+                }
+            }
+        }
+    }
+    Ok(page)
+}
+
+/// A page of uploads under way.
+pub(crate) fn uploads(view: &dyn Read, address: &Address, request: &om::ListUploads) -> Result<om::UploadList, Stop> {
+    let id = BucketId(find_bucket(view, address)?.id);
+    let row_prefix = |prefix: &[u8]| upload::prefix(id, prefix);
+    let name = |row_key: &[u8]| upload::split(row_key).map(|(_, name, _)| name);
+    let walk = Scan { view, table: upload::TABLE, row_prefix: &row_prefix, name: &name };
+    let marker = &request.key_marker;
+    let from = match walk.after_common(&request.prefix, &request.delimiter, marker) {
+        Some(from) => from,
+        None if marker.is_empty() => Bound::Unbounded,
+        None if request.upload_marker.is_empty() => {
+            // All uploads of the marker's key are before the page.
+            prefix_end(&upload::key_prefix(id, marker)).map_or(Bound::Unbounded, Bound::Included)
+        }
+        None => {
+            let after = UploadId::parse(&request.upload_marker).ok_or_else(|| {
+                ozone_common::Error::invalid(format!("upload id marker `{}` is none", request.upload_marker))
+            })?;
+            Bound::Excluded(upload::key(id, marker, after))
+        }
+    };
+    let limit = page_limit(request.limit);
+    let mut page = om::UploadList::default();
+    page.truncated = walk.run(&request.prefix, &request.delimiter, from, |entry| {
+        if page.uploads.len() + page.common_prefixes.len() == limit {
+            return Ok(false);
+        }
+        match entry {
+            Entry::Common(common) => page.common_prefixes.push(common),
+            Entry::Row((name, row_key, value)) => {
+                let row: UploadRow = decode(upload::TABLE, value)?;
+                page.uploads.push(om::UploadInfo {
+                    key: name,
+                    upload: upload::split(&row_key)?.2.to_string(),
+                    initiated_ms: row.initiated_ms,
+                    owner: row.owner,
+                    checksum: row.checksum.as_ref().map(Into::into),
+                });
+            }
+        }
+        Ok(true)
+    })?;
+    Ok(page)
+}
+
+/// A page of an upload's parts.
+pub(crate) fn parts(
+    view: &dyn Read,
+    address: &Address,
+    of: &KeyName,
+    id: UploadId,
+    after: u32,
+    limit: u32,
+) -> Result<om::PartList, Stop> {
+    let bucket = BucketId(find_bucket(view, address)?.id);
+    let row = upload::get(view, bucket, of.as_bytes(), id)?.ok_or_else(|| no_upload(id))?;
+    let mut page = om::PartList {
+        parts: Vec::new(),
+        truncated: false,
+        meta: Some(om::ObjectMeta {
+            checksum: row.checksum.as_ref().map(Into::into),
+            replication: row.replication().map_or_else(String::new, |replication| replication.to_string()),
+            ..unpack_meta(row.content_type, row.meta.as_ref(), true)
+        }),
+        owner: row.owner,
+        initiated_ms: row.initiated_ms,
+    };
+    let Ok(after) = u16::try_from(after) else { return Ok(page) };
+    let limit = page_limit(limit);
+    let from = part::key(bucket, id, after);
+    for entry in scan_from(view, part::TABLE, &part::prefix(bucket, id), Bound::Excluded(&from))? {
+        if page.parts.len() == limit {
+            page.truncated = true;
+            break;
+        }
+        let (part_key, value) = entry?;
+        let row: PartRow = decode(part::TABLE, value)?;
+        page.parts.push(part_info(part::split(&part_key)?.2, &row));
+    }
+    Ok(page)
+}
+
+/// A page of volumes.
+pub(crate) fn volumes(view: &dyn Read, request: &om::ListVolumes) -> Result<om::VolumeList, Stop> {
+    let limit = page_limit(request.limit);
+    let mut page = om::VolumeList::default();
+    let after = Bound::Excluded(request.start_after.as_bytes());
+    for entry in scan_from(view, volume::TABLE, request.prefix.as_bytes(), after)? {
+        if page.volumes.len() == limit {
+            page.truncated = true;
+            break;
+        }
+        let (name, value) = entry?;
+        let row: VolumeRow = decode(volume::TABLE, value)?;
+        let name = String::from_utf8_lossy(&name);
+        page.volumes.push(volume_info(&name, &row, &quota::of_volume(view, &name)?));
+    }
+    Ok(page)
+}
+
+/// A page of a volume's buckets.
+pub(crate) fn buckets(
+    view: &dyn Read,
+    request: &om::ListBuckets,
+    inline_setting: u32,
+    members: u32,
+) -> Result<om::BucketList, Stop> {
+    if volume::get(view, &request.volume)?.is_none() {
+        return Err(no_volume(&request.volume).into());
+    }
+    let limit = page_limit(request.limit);
+    let mut page = om::BucketList::default();
+    let prefix = bucket::key(&request.volume, &request.prefix);
+    let after = bucket::key(&request.volume, &request.start_after);
+    for entry in scan_from(view, bucket::TABLE, &prefix, Bound::Excluded(&after))? {
+        let (row_key, value) = entry?;
+        let row: BucketRow = decode(bucket::TABLE, value)?;
+        if !request.owner.is_empty() && request.owner != row.owner {
+            continue;
+        }
+        if page.buckets.len() == limit {
+            page.truncated = true;
+            break;
+        }
+        let (volume, name) = bucket::split(&row_key)?;
+        let usage = usage::get(view, BucketId(row.id), DirectoryId::ROOT)?;
+        page.buckets.push(bucket_info(volume, name, &row, &usage, inline_max(inline_setting, &row, members)));
+    }
+    Ok(page)
+}

@@ -1,0 +1,126 @@
+//! A bucket's entries in the order of their whole names, from any name on, now or at an earlier moment.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use ozone_common::id::{BucketId, DirectoryId};
+use ozone_kvstore::Read;
+
+use crate::core::Stop;
+use crate::core::directories::path::child;
+use crate::core::snapshots::history::{Entries, Moment, entries, row_at};
+use crate::tables::bucket::{BucketRow, Layout};
+use crate::tables::key::KeyRow;
+
+/// A directory that is being walked through.
+struct Level<'a> {
+    id: DirectoryId,
+    /// Its path, with the slash at the end; empty for the bucket's own.
+    path: Vec<u8>,
+    /// Where to begin, until the rows are opened.
+    from: Bound<Vec<u8>>,
+    rows: Option<Entries<'a>>,
+}
+
+/// See the module. A directory comes right before what is in it.
+pub(crate) struct Walk<'a> {
+    view: &'a dyn Read,
+    bucket: BucketId,
+    /// Names are paths.
+    is_tree: bool,
+    moment: Moment,
+    levels: Vec<Level<'a>>,
+    /// See [`Walk::within`].
+    within: Vec<u8>,
+}
+
+impl<'a> Walk<'a> {
+    /// Begins with the first entry whose path is at, or after, that of `from`.
+    pub fn from(view: &'a dyn Read, bucket: &BucketRow, from: Bound<&[u8]>, moment: Moment) -> Result<Self, Stop> {
+        let (id, is_tree) = (BucketId(bucket.id), bucket.layout() == Layout::FileSystemOptimized);
+        let mut walk = Self { view, bucket: id, is_tree, moment, levels: Vec::new(), within: Vec::new() };
+        if !is_tree {
+            let from = from.map(<[u8]>::to_vec);
+            walk.levels.push(Level { id: DirectoryId::ROOT, path: Vec::new(), from, rows: None });
+            return Ok(walk);
+        }
+        let (path, included) = match from {
+            Bound::Included(path) => (path, true),
+            Bound::Excluded(path) => (path, false),
+            Bound::Unbounded => (&b""[..], true),
+        };
+        let (mut directory, mut at) = (DirectoryId::ROOT, 0);
+        loop {
+            let (above, rest) = path.split_at(at);
+            let slash = rest.iter().position(|byte| *byte == b'/');
+            let name = slash.map_or(rest, |slash| &rest[..=slash]);
+            let whole = slash.is_none_or(|slash| slash + 1 == rest.len());
+            // Of what begins with a part that is passed by, all comes before or after the path as the part does.
+            let from = match whole && included {
+                true => Bound::Included(name.to_vec()),
+                false => Bound::Excluded(name.to_vec()),
+            };
+            walk.levels.push(Level { id: directory, path: above.to_vec(), from, rows: None });
+            if slash.is_none() || whole && included {
+                return Ok(walk);
+            }
+            let Some(row) = row_at(view, id, &child(directory, name, false), moment)? else { return Ok(walk) };
+            directory = DirectoryId(row.directory);
+            at += name.len();
+        }
+    }
+
+    /// Lets a walk through a snapshot end with the paths that begin with `prefix`, so that it does not search the rest
+    /// of the bucket for the snapshot's next key. The walk must begin at or after `prefix`.
+    pub fn within(mut self, prefix: &[u8]) -> Self {
+        if self.moment.is_some() {
+            self.within = prefix.to_vec();
+        }
+        self
+    }
+
+    /// The next entry: its name and its row.
+    pub fn next(&mut self) -> Result<Option<(Bytes, KeyRow)>, Stop> {
+        while let Some(level) = self.levels.last_mut() {
+            let prefix = if self.is_tree { child(level.id, b"", false) } else { Vec::new() };
+            let rows = match &mut level.rows {
+                Some(rows) => rows,
+                closed => {
+                    let from = level.from.as_ref().map(|name| [&prefix[..], name].concat());
+                    let from = from.as_ref().map(|name| &name[..]);
+                    // In a directory above the prefix's own, all entries that are left sort after the prefix.
+                    let rest = self.within.strip_prefix(&level.path[..]).unwrap_or_default();
+                    let bounded;
+                    let scanned = match rest {
+                        [] => &prefix,
+                        rest => {
+                            bounded = [&prefix[..], rest].concat();
+                            &bounded
+                        }
+                    };
+                    closed.insert(entries(self.view, self.bucket, scanned, from, self.moment)?)
+                }
+            };
+            let Some(entry) = rows.next() else {
+                self.levels.pop();
+                continue;
+            };
+            let (name, row) = entry?;
+            if !self.is_tree {
+                return Ok(Some((name, row)));
+            }
+            let path = [&level.path[..], &name[prefix.len()..]].concat();
+            if row.directory != 0 {
+                let id = DirectoryId(row.directory);
+                self.levels.push(Level { id, path: path.clone(), from: Bound::Unbounded, rows: None });
+            }
+            return Ok(Some((path.into(), row)));
+        }
+        Ok(None)
+    }
+
+    /// Passes by what is in the directory that [`Walk::next`] just gave.
+    pub fn skip(&mut self) {
+        self.levels.pop();
+    }
+}

@@ -1,0 +1,212 @@
+//! Scans the rows of a bucket as they were at a snapshot, at a cost that follows the rows returned.
+//!
+//! The tables `key` and `past` are read in step, so that neither is read beyond the last name returned. Long runs of
+//! rows that the snapshot does not contain are jumped over by [`super::skip_pointer`] pointers and cached [`super::gap_cache`].
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use ozone_common::id::BucketId;
+use ozone_kvstore::{Read, Row, Rows, prefix_end};
+
+use super::gap_cache::{End, Gaps};
+use crate::core::{Directories, Stop};
+use crate::tables::decode;
+use crate::tables::key::{self, KeyRow};
+use crate::tables::past::{self, PastRow};
+
+/// Rows skipped between two lookups in the cache of gaps.
+const LOOKUP_EVERY: usize = 16;
+/// A run of this many skipped rows is cached.
+const GAP_ROWS_MIN: usize = 256;
+/// After this many rows of one name in `past`, the scan seeks instead of reading on.
+const VERSIONS_READ_MAX: usize = 8;
+
+/// A scan of one table, with its next row read ahead.
+struct Cursor<'a> {
+    rows: Rows<'a>,
+    /// The name in the next row's key, and the row.
+    head: Option<(Bytes, Row)>,
+    name_of: fn(&Bytes) -> ozone_kvstore::Result<Bytes>,
+}
+
+impl<'a> Cursor<'a> {
+    fn new(rows: Rows<'a>, name_of: fn(&Bytes) -> ozone_kvstore::Result<Bytes>) -> Result<Self, Stop> {
+        let mut cursor = Self { rows, head: None, name_of };
+        cursor.advance()?;
+        Ok(cursor)
+    }
+
+    /// Continues with other rows of the same table.
+    fn restart(&mut self, rows: Rows<'a>) -> Result<(), Stop> {
+        self.rows = rows;
+        self.advance().map(drop)
+    }
+
+    fn name(&self) -> Option<&Bytes> {
+        self.head.as_ref().map(|(name, _)| name)
+    }
+
+    /// Returns the next row.
+    fn advance(&mut self) -> Result<Option<Row>, Stop> {
+        let next = match self.rows.next().transpose()? {
+            Some(row) => Some(((self.name_of)(&row.0)?, row)),
+            None => None,
+        };
+        Ok(std::mem::replace(&mut self.head, next).map(|(_, row)| row))
+    }
+
+    /// Returns the next row if it has this name.
+    fn take(&mut self, name: &Bytes) -> Result<Option<Row>, Stop> {
+        if self.name() == Some(name) { self.advance() } else { Ok(None) }
+    }
+}
+
+/// The names and rows of a snapshot that begin with a prefix, in order.
+pub(super) struct SnapshotScan<'a> {
+    view: &'a dyn Read,
+    gaps: Option<&'a Gaps>,
+    bucket: BucketId,
+    snapshot: u64,
+    prefix: Vec<u8>,
+    /// The lowest name that may be returned next.
+    start: Bytes,
+    current: Cursor<'a>,
+    past: Cursor<'a>,
+}
+
+/// Returns the lowest name after `name`.
+fn successor(name: &[u8]) -> Bytes {
+    [name, &[0]].concat().into()
+}
+
+impl<'a> SnapshotScan<'a> {
+    pub(crate) fn new(
+        view: &'a dyn Read,
+        bucket: BucketId,
+        prefix: &[u8],
+        from: Bound<&[u8]>,
+        snapshot: u64,
+    ) -> Result<Self, Stop> {
+        let start = match from {
+            Bound::Included(name) => Bytes::copy_from_slice(name),
+            Bound::Excluded(name) => successor(name),
+            Bound::Unbounded => Bytes::new(),
+        };
+        let start = start.max(Bytes::copy_from_slice(prefix));
+        let empty = || -> Rows<'a> { Box::new(std::iter::empty()) };
+        let mut scan = Self {
+            view,
+            gaps: view.beside().and_then(|beside| beside.downcast_ref::<Directories>()).map(Directories::gaps),
+            bucket,
+            snapshot,
+            prefix: prefix.to_vec(),
+            start: start.clone(),
+            current: Cursor::new(empty(), |key| Ok(key.slice(8..)))?,
+            past: Cursor::new(empty(), |key| Ok(past::split(key)?.0))?,
+        };
+        scan.seek_current(Some(&start))?;
+        scan.seek_past(Some(past::prefix(bucket, &start)))?;
+        Ok(scan)
+    }
+
+    /// Continues in `key` at a name; `None` ends that scan.
+    fn seek_current(&mut self, name: Option<&[u8]>) -> Result<(), Stop> {
+        let (prefix, from) = (key::key(self.bucket, &self.prefix), name.map(|name| key::key(self.bucket, name)));
+        self.current.restart(self.rows(key::TABLE, &prefix, from.as_deref())?)
+    }
+
+    /// Continues in `past` at a row key; `None` ends that scan.
+    fn seek_past(&mut self, from: Option<Vec<u8>>) -> Result<(), Stop> {
+        self.past.restart(self.rows(past::TABLE, &past::beginning(self.bucket, &self.prefix), from.as_deref())?)
+    }
+
+    fn rows(&self, table: ozone_kvstore::Table, prefix: &[u8], from: Option<&[u8]>) -> Result<Rows<'a>, Stop> {
+        Ok(match from {
+            Some(from) => crate::core::queries::list::scan_from(self.view, table, prefix, Bound::Included(from))?,
+            None => Box::new(std::iter::empty()),
+        })
+    }
+
+    /// Consumes the row of `name` in `key`, and returns it if the snapshot contains it.
+    fn take_current(&mut self, name: &Bytes) -> Result<Option<KeyRow>, Stop> {
+        let Some((_, value)) = self.current.take(name)? else { return Ok(None) };
+        let row: KeyRow = decode(key::TABLE, value)?;
+        if row.since() <= self.snapshot {
+            return Ok(Some(row));
+        }
+        if let (Some(to), Some(next)) = (row.skip_to, self.current.name())
+            && (to.is_empty() || *next < to)
+        {
+            self.seek_current((!to.is_empty()).then_some(&to[..]))?;
+        }
+        Ok(None)
+    }
+
+    /// Consumes the rows of `name` in `past`, and returns the one that the snapshot contains.
+    fn take_past(&mut self, name: &Bytes) -> Result<Option<KeyRow>, Stop> {
+        // The rows of a name are ordered from the newest. Only the first one that is as old as the snapshot counts.
+        let (mut first_old, mut read) = (None, 0);
+        while let Some((row_key, value)) = self.past.take(name)? {
+            if first_old.is_none() && past::split(&row_key)?.1 <= self.snapshot {
+                first_old = Some(decode::<PastRow>(past::TABLE, value)?);
+            }
+            read += 1;
+            if read % VERSIONS_READ_MAX == 0 && self.past.name() == Some(name) {
+                self.seek_past(match first_old {
+                    None => Some(past::key(self.bucket, name, self.snapshot)),
+                    Some(_) => prefix_end(&past::prefix(self.bucket, name)),
+                })?;
+            }
+        }
+        Ok(first_old.filter(|past| self.snapshot < past.removed).and_then(|past| past.row))
+    }
+
+    /// Moves both scans to the end of the cached gap that contains `name`, if there is one.
+    fn jump(&mut self, name: &Bytes) -> Result<(), Stop> {
+        let Some(end) = self.gaps.and_then(|gaps| gaps.end_of((self.bucket, self.snapshot), name)) else {
+            return Ok(());
+        };
+        let is_behind = |cursor: &Cursor<'_>| cursor.name().is_some_and(|at| end.as_ref().is_none_or(|end| at < end));
+        if is_behind(&self.current) {
+            self.seek_current(end.as_deref())?;
+        }
+        if is_behind(&self.past) {
+            self.seek_past(end.as_ref().map(|end| past::prefix(self.bucket, end)))?;
+        }
+        Ok(())
+    }
+
+    fn next_entry(&mut self) -> Result<Option<(Bytes, KeyRow)>, Stop> {
+        let mut skipped = 0;
+        let found = loop {
+            let Some(name) = self.current.name().into_iter().chain(self.past.name()).min().cloned() else { break None };
+            if let Some(row) = self.take_current(&name)?.or(self.take_past(&name)?) {
+                break Some((name, row));
+            }
+            skipped += 1;
+            if skipped % LOOKUP_EVERY == 0 {
+                self.jump(&name)?;
+            }
+        };
+        if let Some(gaps) = self.gaps.filter(|_| skipped >= GAP_ROWS_MIN) {
+            let end: End = match &found {
+                Some((name, _)) => Some(Bytes::copy_from_slice(name)),
+                None => prefix_end(&self.prefix).map(Bytes::from),
+            };
+            gaps.insert((self.bucket, self.snapshot), self.start.clone(), end);
+        }
+        if let Some((name, _)) = &found {
+            self.start = successor(name);
+        }
+        Ok(found)
+    }
+}
+
+impl Iterator for SnapshotScan<'_> {
+    type Item = Result<(Bytes, KeyRow), Stop>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.next_entry().transpose()
+    }
+}

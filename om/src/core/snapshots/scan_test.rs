@@ -1,0 +1,186 @@
+//! Listings of snapshots: their content against a model, and their cost in rows read.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use ozone_kvstore::{Batch, Direction, Read, Result, Rows, Store, Table};
+use ozone_proto::om::v1 as om;
+
+use crate::core::Directories;
+use crate::core::command::{Address, Caller, Command, Layout};
+use crate::core::queries::list;
+use crate::core::test_support::{World, address, bucket, delete, put, seeds};
+use crate::tables::key::{self, KeyRow};
+use crate::tables::{decode, encode};
+
+const LAYOUTS: [Layout; 2] = [Layout::ObjectStore, Layout::FileSystemOptimized];
+
+/// Counts scans and the rows that they return.
+struct Counting<'a>(&'a dyn Read, AtomicUsize);
+
+impl Read for Counting<'_> {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
+        self.0.get(table, key)
+    }
+    fn scan(&self, table: Table, start: Bound<&[u8]>, end: Bound<&[u8]>, direction: Direction) -> Result<Rows<'_>> {
+        self.1.fetch_add(1, Ordering::Relaxed);
+        Ok(Box::new(self.0.scan(table, start, end, direction)?.inspect(|_| {
+            self.1.fetch_add(1, Ordering::Relaxed);
+        })))
+    }
+}
+
+struct Fixture {
+    world: World,
+    at: Address,
+    caches: Directories,
+}
+
+impl Fixture {
+    fn new(seed: u64, layout: Layout) -> Self {
+        let (mut world, at) = (World::new(seed), address(&("vol".to_owned(), "buc".to_owned())));
+        world.run(Command::CreateBucket(bucket(at.clone(), "o", layout))).unwrap();
+        Self { world, at, caches: Directories::default() }
+    }
+
+    fn put(&mut self, key: &str) {
+        self.world.run(Command::CommitKey(put(self.at.clone(), key.as_bytes(), "o", ""))).unwrap();
+    }
+
+    fn snapshot(&mut self, name: &str, create: bool) {
+        let (address, name) = (self.at.clone(), name.to_owned());
+        let by = Caller { user: "o".into(), groups: Default::default(), admin: true, judged: false };
+        let command = match create {
+            true => Command::CreateSnapshot { address, by, name },
+            false => Command::DeleteSnapshot { address, by, name },
+        };
+        self.world.run(command).unwrap();
+    }
+
+    /// Lists a snapshot in pages; returns its keys and the highest cost of a page.
+    fn list(&mut self, snapshot: &str, prefix: &str, limit: u32) -> (Vec<String>, usize) {
+        self.world.apply(0);
+        let root = format!(".snapshot/{snapshot}/");
+        let mut request = om::ListKeys { prefix: format!("{root}{prefix}").into(), limit, ..Default::default() };
+        let (mut keys, mut cost) = (Vec::new(), 0);
+        loop {
+            let view = Counting(&self.world.store, AtomicUsize::new(0));
+            let page = list::keys(&self.caches.beside(&view), &self.at, &request).unwrap();
+            cost = cost.max(view.1.into_inner());
+            keys.extend(page.keys.iter().map(|info| String::from_utf8_lossy(&info.key[root.len()..]).into_owned()));
+            if !page.truncated {
+                return (keys, cost);
+            }
+            request.start_after = page.last;
+        }
+    }
+
+    /// Makes the rows look as if a release without skip pointers had written them.
+    fn remove_pointers(&mut self) {
+        self.world.apply(0);
+        let (store, mut batch) = (&self.world.store, Batch::new());
+        for entry in store.scan(key::TABLE, Bound::Unbounded, Bound::Unbounded, Direction::Forward).unwrap() {
+            let (row_key, value) = entry.unwrap();
+            batch.put(key::TABLE, row_key, encode(&KeyRow { skip_to: None, ..decode(key::TABLE, value).unwrap() }));
+        }
+        store.write(&batch).unwrap();
+    }
+}
+
+#[test]
+fn the_first_page_does_not_read_the_keys_written_since() {
+    let orders: [fn(u32) -> u32; 3] = [|n| n, |n| 3000 - n, |n| n * 1237 % 3001];
+    for (layout, order) in LAYOUTS.into_iter().flat_map(|layout| orders.map(|order| (layout, order))) {
+        let mut it = Fixture::new(1, layout);
+        let old = ["d/1000x", "d/2000x"];
+        old.iter().for_each(|key| it.put(key));
+        it.snapshot("then", true);
+        // Before, between and after the old keys.
+        (0..3000).for_each(|n| it.put(&format!("d/{:04}", order(n))));
+        let (keys, cost) = it.list("then", "", 1000);
+        assert_eq!(keys, old);
+        assert!(cost < 300, "{layout:?}: {cost}");
+    }
+}
+
+#[test]
+fn a_page_of_overwritten_keys_reads_only_its_own_range() {
+    for layout in LAYOUTS {
+        let mut it = Fixture::new(1, layout);
+        for snapshot in ["first", "second"] {
+            (0..1000).for_each(|n| it.put(&format!("{n:04}")));
+            it.snapshot(snapshot, true);
+        }
+        let (keys, cost) = it.list("first", "", 20);
+        assert!(keys.len() == 1000 && cost < 100, "{layout:?}: {cost}");
+    }
+}
+
+#[test]
+fn the_rows_of_a_key_in_other_snapshots_are_not_read() {
+    let mut it = Fixture::new(1, Layout::ObjectStore);
+    for snapshot in 0..300 {
+        it.put("hot");
+        it.snapshot(&format!("s{snapshot}"), true);
+    }
+    for snapshot in ["s0", "s150", "s299"] {
+        let (keys, cost) = it.list(snapshot, "", 1000);
+        assert!(keys == ["hot"] && cost < 40, "{snapshot}: {cost}");
+    }
+}
+
+#[test]
+fn rows_without_pointers_and_rows_of_other_snapshots_are_read_once() {
+    for layout in LAYOUTS {
+        let mut it = Fixture::new(1, layout);
+        it.put("m");
+        it.snapshot("then", true);
+        let later: Vec<_> = (0..600).flat_map(|n| [format!("a{n}"), format!("z{n}")]).collect();
+        later.iter().for_each(|key| it.put(key));
+        it.snapshot("later", true);
+        later.iter().for_each(|key| it.put(key));
+        it.remove_pointers();
+        assert_eq!(it.list("then", "", 1000).0, ["m"]);
+        it.put("a");
+        let (keys, cost) = it.list("then", "", 1000);
+        assert!(keys == ["m"] && cost < 150, "{layout:?}: {cost}");
+    }
+}
+
+#[test]
+fn listings_equal_the_model_whatever_happens_after_a_snapshot() {
+    for seed in seeds(6) {
+        let mut it = Fixture::new(seed, LAYOUTS[seed as usize % 2]);
+        let (mut live, mut snapshots) = (BTreeSet::<String>::new(), Vec::new());
+        for round in 0..12 {
+            // Runs of neighbouring names, long enough for pointers and for cached gaps.
+            let (first, count, deletes) = (it.world.pick(900), [3, 40, 400][it.world.pick(3)], it.world.chance(3));
+            for key in (first..first + count).map(|n| format!("d{}/{n:04}", n / 600)) {
+                if !deletes {
+                    it.put(&key);
+                    live.insert(key);
+                } else if live.remove(&key) {
+                    it.world.run(delete(it.at.clone(), key.as_bytes())).unwrap();
+                }
+            }
+            if it.world.chance(4) && !snapshots.is_empty() {
+                let (name, _): (String, _) = snapshots.remove(it.world.pick(snapshots.len()));
+                it.snapshot(&name, false);
+                it.world.run(Command::ReclaimSnapshot { limit: 100 }).unwrap();
+            } else {
+                it.snapshot(&format!("s{round}"), true);
+                snapshots.push((format!("s{round}"), live.clone()));
+            }
+            if round == 6 {
+                it.remove_pointers();
+            }
+            for (name, keys) in &snapshots {
+                let prefix = ["", "d", "d0/", "d1/0", "d0/03", "d0/0555"][it.world.pick(6)];
+                let expected: Vec<_> = keys.iter().filter(|key| key.starts_with(prefix)).cloned().collect();
+                assert_eq!(it.list(name, prefix, 97).0, expected, "seed {seed}, round {round}, {name}/{prefix}");
+            }
+        }
+    }
+}

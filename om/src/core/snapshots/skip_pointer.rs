@@ -1,0 +1,43 @@
+//! Skip pointers, which let a snapshot's listing jump over the keys that were written after the snapshot.
+//!
+//! In a bucket with snapshots, one key row in [`SAMPLE`] gets a pointer when it is written: the first later name whose
+//! row may be as old as the bucket's latest snapshot. New rows are always newer than every snapshot, so a pointer stays
+//! true, also for all earlier snapshots, and is never updated. A bucket without snapshots has no pointers.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use ozone_common::checksum::crc32c;
+use ozone_common::id::BucketId;
+use ozone_kvstore::Read;
+
+use crate::core::Stop;
+use crate::tables::decode;
+use crate::tables::key::{self, KeyRow};
+
+/// One name in this many has a pointer. A listing reads about as many rows before it jumps.
+const SAMPLE: u32 = 16;
+/// LIMIT: rows that a write reads to compute a pointer. The pointer then ends there, which costs a listing one jump.
+const ROWS_MAX: usize = 256;
+
+/// Returns the pointer for a row that is being written under `name`, or `None` if the name is not in the sample. An
+/// empty pointer means the end of the bucket. `snapshot` is the sequence number of the bucket's latest snapshot.
+pub(super) fn pointer(view: &dyn Read, bucket: BucketId, name: &[u8], snapshot: u64) -> Result<Option<Bytes>, Stop> {
+    // The multiplication breaks up the patterns that a CRC has over numbered names.
+    if crc32c(name).wrapping_mul(0x9e37_79b1) > u32::MAX / SAMPLE {
+        return Ok(None);
+    }
+    let rows = view.scan_prefix(key::TABLE, &key::key(bucket, b""), Bound::Excluded(&key::key(bucket, name)))?;
+    for (index, entry) in rows.enumerate() {
+        let (row_key, value) = entry?;
+        let row: KeyRow = decode(key::TABLE, value)?;
+        if row.since() <= snapshot || index == ROWS_MAX {
+            return Ok(Some(row_key.slice(8..)));
+        }
+        // This row was written after the snapshot, so its pointer holds for the snapshot.
+        if row.skip_to.is_some() {
+            return Ok(row.skip_to);
+        }
+    }
+    Ok(Some(Bytes::new()))
+}

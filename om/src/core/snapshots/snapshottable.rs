@@ -1,0 +1,157 @@
+//! Directories that may have snapshots. A bucket's own always may; others once the bucket's owner allows it.
+//!
+//! Their snapshots are found by the directory's id, so they follow a rename. They are counted in the usage of the directory and of all above it, so one row says
+//! whether a delete would take any along.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ozone_common::id::{BucketId, DirectoryId};
+use ozone_common::limits::LIST_LIMIT_MAX;
+use ozone_common::name::{KeyName, split_snapshot};
+use ozone_common::{Error, ErrorCode};
+use ozone_kvstore::Read;
+use ozone_proto::om::v1 as om;
+
+use super::history::directory_path;
+use crate::core::Stop;
+use crate::core::command::{Address, Caller};
+use crate::core::directories::path::{Directory, Entry, child};
+use crate::core::directories::tree::find_either;
+use crate::core::queries::read::key_info;
+use crate::core::transaction::{Tx, find_bucket};
+use crate::tables::bucket::{BucketRow, Layout};
+use crate::tables::key::{self, KeyRow};
+use crate::tables::snapshot::{ALLOWED, Scope};
+use crate::tables::usage::{self, UsageRow};
+
+/// See the module.
+pub(crate) struct Snapshottable {
+    pub scope: Scope,
+    /// The directory as it is now.
+    pub row: KeyRow,
+    above: Vec<Arc<Directory>>,
+}
+
+impl Snapshottable {
+    /// The one at a path; an empty path is the bucket's own.
+    pub fn find(view: &dyn Read, bucket: &BucketRow, path: &[u8]) -> Result<Option<Self>, Stop> {
+        let (row, above) = if path.is_empty() {
+            (KeyRow { modified_ms: bucket.created_ms, ..KeyRow::default() }, Vec::new())
+        } else {
+            match find_either(view, bucket, path, None)? {
+                Some(Entry { place, row }) if row.directory != 0 => (row, place.above),
+                _ => return Ok(None),
+            }
+        };
+        let scope = Scope { bucket: BucketId(bucket.id), directory: DirectoryId(row.directory) };
+        Ok(scope.is_allowed(view)?.then_some(Self { scope, row, above }))
+    }
+
+    /// The one whose `.snapshot` a path names.
+    pub fn of_folder(view: &dyn Read, bucket: &BucketRow, path: &[u8]) -> Result<Option<Self>, Stop> {
+        match (bucket.layout(), split_snapshot(path)) {
+            (Layout::FileSystemOptimized, Some((directory, [], []))) => Self::find(view, bucket, directory),
+            _ => Ok(None),
+        }
+    }
+
+    /// The one of a snapshot that is called `DIR/NAME` or `NAME`, and that `NAME`.
+    pub fn of_name<'a>(view: &dyn Read, bucket: &BucketRow, whole: &'a str) -> Result<(Self, &'a str), Stop> {
+        let (path, name) = whole.split_at(whole.rfind('/').map_or(0, |slash| slash + 1));
+        let refusal = || Error::new(ErrorCode::NotSnapshottable, format!("`{path}` is not a snapshottable directory"));
+        Ok((Self::find(view, bucket, path.as_bytes())?.ok_or_else(refusal)?, name))
+    }
+
+    /// Lets those pass who may make, rename and delete its snapshots: its owner, the bucket's, and admins.
+    pub fn require_owner(&self, by: &Caller, bucket: &BucketRow, address: &Address) -> Result<(), Error> {
+        if !by.user.is_empty() && by.user == self.row.owner {
+            return Ok(());
+        }
+        by.require_owner(&bucket.owner, format_args!("bucket `{address}`"))
+    }
+
+    /// Counts a snapshot more or less.
+    pub fn count(&self, tx: &mut Tx<'_>, more: i64) -> Result<(), Stop> {
+        let Scope { bucket, directory } = self.scope;
+        if directory == DirectoryId::ROOT {
+            return Ok(());
+        }
+        let change = |usage: &mut UsageRow| usage.snapshots = usage.snapshots.saturating_add_signed(more);
+        change(tx.usage(bucket, directory)?);
+        tx.count(bucket, &self.above, change)
+    }
+
+    /// The directory for the wire, under a name.
+    pub fn describe(&self, name: Bytes, bucket: &BucketRow) -> om::KeyInfo {
+        om::KeyInfo { is_directory: true, ..key_info(name, &self.row, bucket, false) }
+    }
+}
+
+impl Tx<'_> {
+    /// Lets a directory have snapshots, or no longer.
+    pub fn set_snapshottable(&mut self, scope: Scope, path: &KeyName, is_allowed: bool) -> Result<(), Stop> {
+        if !is_allowed {
+            if scope.count(self.view)? != 0 {
+                let text = format!("directory `{path}` has snapshots: delete them first");
+                return Err(Error::new(ErrorCode::ContainsSnapshot, text).into());
+            }
+            return self.forget_snapshottable(scope.bucket, scope.directory);
+        }
+        // One from before the name was reserved would be hidden.
+        for is_directory in [true, false] {
+            if key::get(self.view, scope.bucket, &child(scope.directory, b".snapshot", is_directory))?.is_some() {
+                let text = format!("directory `{path}` has an entry `.snapshot`: rename that first");
+                return Err(Error::new(ErrorCode::InvalidPath, text).into());
+            }
+        }
+        self.batch.put(ALLOWED, scope.prefix(), Bytes::new());
+        Ok(())
+    }
+
+    /// A directory without snapshots may have none from now on.
+    pub fn forget_snapshottable(&mut self, bucket: BucketId, directory: DirectoryId) -> Result<(), Stop> {
+        let scope = Scope { bucket, directory };
+        if scope.is_allowed(self.view)? {
+            self.batch.delete(ALLOWED, scope.prefix());
+        }
+        Ok(())
+    }
+
+    /// Refuses to delete a directory that has snapshots, or holds one that has.
+    pub fn require_no_snapshots(&mut self, bucket: BucketId, row: &KeyRow) -> Result<(), Stop> {
+        if row.directory != 0 && self.usage(bucket, DirectoryId(row.directory))?.snapshots != 0 {
+            let text = "the directory, or one below it, has snapshots: delete them first";
+            return Err(Error::new(ErrorCode::ContainsSnapshot, text).into());
+        }
+        Ok(())
+    }
+}
+
+/// A page of a bucket's snapshottable directories, from the id `start` on.
+pub(crate) fn list(view: &dyn Read, address: &Address, start: DirectoryId) -> Result<om::SnapshottableList, Stop> {
+    let bucket = find_bucket(view, address)?;
+    let id = BucketId(bucket.id);
+    let mut page = om::SnapshottableList::default();
+    let mut directories = Vec::from_iter((start == DirectoryId::ROOT).then_some(start));
+    let from = Scope { bucket: id, directory: start }.prefix();
+    for entry in view.scan_prefix(ALLOWED, &bucket.id.to_be_bytes(), Bound::Included(&from[..]))? {
+        let (_, directory) = usage::split(&entry?.0)?;
+        if directories.len() == LIST_LIMIT_MAX as usize {
+            page.next = directory.get();
+            break;
+        }
+        directories.push(directory);
+    }
+    for directory in directories {
+        // Nothing leads to one that waits to be freed.
+        if let Some(path) = directory_path(view, id, directory, u64::MAX)?
+            && let Some(found) = Snapshottable::find(view, &bucket, &path)?
+        {
+            let info = Some(found.describe(path.into(), &bucket));
+            page.directories.push(om::Snapshottable { info, snapshots: found.scope.count(view)? });
+        }
+    }
+    Ok(page)
+}

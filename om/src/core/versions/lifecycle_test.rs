@@ -1,0 +1,298 @@
+//! Days go by over random histories, and a plain model says what must be left of them. Each command begins with what stands in the rows, as after a change of the leader.
+
+use std::collections::BTreeMap;
+
+use ozone_common::env::Rng;
+use ozone_proto::om::v1::lifecycle::{Rule, Tag};
+use ozone_proto::om::v1::{self as om, SettingKind};
+use prost::Message;
+
+use super::{lifecycle, version};
+use crate::core::command::*;
+use crate::core::invariants;
+use crate::core::test_support::{World, address, bucket, name, put, seeds};
+use crate::tables::key::{EncryptionRow, MetaRow, Pair};
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+const KEYS: [&[u8]; 5] = [b"a/b", b"a/c", b"b", b"c/d/e", b"d"];
+
+#[derive(Clone, PartialEq, Debug)]
+struct Version {
+    modified_ms: u64,
+    is_marker: bool,
+    is_null: bool,
+    length: u64,
+    tag: bool,
+}
+
+/// Versions by key, the latest first.
+type Model = BTreeMap<Vec<u8>, Vec<Version>>;
+
+fn rules() -> Vec<Rule> {
+    let tag = Tag { name: "t".into(), value: "1".into() };
+    vec![
+        Rule { prefix: "a/".into(), expire_days: 3, ..Rule::default() },
+        Rule { tags: vec![tag], expire_days: 1, noncurrent_days: 1, ..Rule::default() },
+        Rule { larger_than: Some(2), expire_days: 2, ..Rule::default() },
+        Rule { prefix: "c/".into(), noncurrent_days: 2, noncurrent_keep: 2, ..Rule::default() },
+        Rule { prefix: "b".into(), expire_ms: Some(12 * DAY_MS), ..Rule::default() },
+        Rule { expire_marker: true, ..Rule::default() },
+        Rule { noncurrent_days: 4, noncurrent_keep: 1, ..Rule::default() },
+    ]
+}
+
+/// Midnight, so many days after a moment.
+fn midnight(moment_ms: u64, days: u32) -> u64 {
+    let mut midnight = 0;
+    while midnight < moment_ms + u64::from(days) * DAY_MS {
+        midnight += DAY_MS;
+    }
+    midnight
+}
+
+struct Test {
+    world: World,
+    at: Address,
+    versioning: Versioning,
+    rules: Vec<Rule>,
+    model: Model,
+    ended: usize,
+}
+
+impl Test {
+    fn new(seed: u64) -> Self {
+        let mut world = World::new(seed);
+        let at = address(&("s3v".into(), "bucket".into()));
+        let layout = if world.chance(4) { Layout::FileSystemOptimized } else { Layout::ObjectStore };
+        world.run(Command::CreateBucket(bucket(at.clone(), "alice", layout))).unwrap();
+        let mut test =
+            Self { world, at, versioning: Versioning::Off, rules: Vec::new(), model: Model::new(), ended: 0 };
+        if layout == Layout::ObjectStore && !test.world.chance(3) {
+            test.keep_versions(Versioning::Enabled);
+        }
+        test
+    }
+
+    fn alice() -> Caller {
+        Caller { user: "alice".into(), ..Caller::default() }
+    }
+
+    fn keep_versions(&mut self, versioning: Versioning) {
+        let change = BucketChange { versioning: Some(versioning), ..BucketChange::default() };
+        self.world.run(Command::UpdateBucket { address: self.at.clone(), by: Self::alice(), change }).unwrap();
+        self.versioning = versioning;
+    }
+
+    fn set_rules(&mut self) {
+        self.rules = rules().into_iter().filter(|_| self.world.chance(3)).collect();
+        let document = om::Lifecycle { rules: self.rules.clone() }.encode_to_vec().into();
+        let kind = SettingKind::Lifecycle;
+        let put = Command::PutSetting { address: self.at.clone(), by: Self::alice(), kind, document: Some(document) };
+        self.world.run(put).unwrap();
+    }
+
+    /// A version becomes the latest.
+    fn succeed(&mut self, key: &[u8], version: Version) {
+        let versions = self.model.entry(key.to_vec()).or_default();
+        match self.versioning {
+            Versioning::Off => versions.clear(),
+            Versioning::Enabled => {}
+            Versioning::Suspended => versions.retain(|old| !old.is_null),
+        }
+        if !(self.versioning == Versioning::Off && version.is_marker) {
+            versions.insert(0, version);
+        }
+    }
+
+    fn version(&self, is_marker: bool, length: u64, tag: bool) -> Version {
+        let is_null = self.versioning != Versioning::Enabled;
+        Version { modified_ms: self.world.now_ms, is_marker, is_null, length, tag }
+    }
+
+    fn write(&mut self) {
+        let key = KEYS[self.world.pick(KEYS.len())];
+        let (length, tag) = (self.world.pick(5), self.world.chance(3));
+        // Rules ask how long the object is, not what encryption adds.
+        let overhead = if self.world.chance(3) { 10 } else { 0 };
+        let mut commit = put(self.at.clone(), key, "alice", vec![7; length + overhead]);
+        let tags = if tag { vec![Pair { name: "t".into(), value: "1".into() }] } else { Vec::new() };
+        let encryption = EncryptionRow { overhead: overhead as u64, ..EncryptionRow::default() };
+        let encryption = Some(encryption).filter(|_| overhead != 0);
+        commit.facts.meta = Some(MetaRow { tags, encryption, ..MetaRow::default() });
+        self.world.run(Command::CommitKey(commit)).unwrap();
+        self.succeed(key, self.version(false, length as u64, tag));
+    }
+
+    fn delete(&mut self) {
+        let key = KEYS[self.world.pick(KEYS.len())];
+        let versions = self.model.get(key).cloned().unwrap_or_default();
+        let (address, conditions) = (self.at.clone(), Conditions::default());
+        if versions.is_empty() || self.world.chance(2) {
+            let delete =
+                DeleteKey { address, key: name(key), version: None, conditions, must_exist: false, bypass: false };
+            self.world.run(Command::DeleteKey(delete)).unwrap();
+            return self.succeed(key, self.version(true, 0, false));
+        }
+        if self.versioning == Versioning::Off {
+            return;
+        }
+        // One of its versions, by the id that the listing tells.
+        let picked = self.world.pick(versions.len());
+        let id = self.list().into_iter().filter(|(found, ..)| found == key).nth(picked).unwrap().2;
+        let delete = DeleteKey {
+            address,
+            key: name(key),
+            version: VersionId::parse(&id),
+            conditions,
+            must_exist: false,
+            bypass: false,
+        };
+        self.world.run(Command::DeleteKey(delete)).unwrap();
+        self.model.get_mut(key).unwrap().remove(picked);
+    }
+
+    fn list(&mut self) -> Vec<(Vec<u8>, Version, String)> {
+        self.world.apply(0);
+        let page = version::list(&self.world.store, &self.at, &om::ListVersions::default()).unwrap();
+        let told = |found: om::VersionInfo| {
+            let info = found.info.unwrap();
+            let version = Version {
+                modified_ms: info.modified_ms,
+                is_marker: info.delete_marker,
+                is_null: matches!(&*info.version, "" | "null"),
+                length: info.length,
+                // Listings do not tell.
+                tag: false,
+            };
+            (info.key.to_vec(), version, info.version)
+        };
+        page.versions.into_iter().map(told).collect()
+    }
+
+    /// What the rules say, one key after the other.
+    fn expire_in_model(&mut self) {
+        let now_ms = self.world.now_ms;
+        for key in KEYS {
+            let versions = self.model.remove(key).unwrap_or_default();
+            let covers = |rule: &Rule, version: &Version| {
+                key.starts_with(rule.prefix.as_bytes())
+                    && rule.larger_than.is_none_or(|than| version.length > than)
+                    && (rule.tags.is_empty() || version.tag)
+            };
+            let after_days = |rule: &Rule, ms| rule.expire_days != 0 && midnight(ms, rule.expire_days) <= now_ms;
+            let expires = |rule: &&Rule, version: &Version| {
+                let by_date = rule.expire_ms.is_some_and(|ms| ms <= now_ms);
+                covers(rule, version) && (by_date || after_days(rule, version.modified_ms))
+            };
+            let Some(latest) = versions.first().cloned() else { continue };
+            let expired = self.rules.iter().any(|rule| expires(&rule, &latest));
+            let goes_alone = self.rules.iter().any(|rule| rule.expire_marker || expires(&rule, &latest));
+            if latest.is_marker && versions.len() == 1 && goes_alone {
+                self.ended += 1;
+                continue;
+            }
+            let ends = expired && !latest.is_marker;
+            let mut kept = vec![latest.clone()];
+            let stays = self.versioning == Versioning::Enabled || !latest.is_null;
+            let (mut newer, mut successor_ms) = (u32::from(ends && stays), latest.modified_ms);
+            for version in &versions[1..] {
+                let gone = self.rules.iter().any(|rule| {
+                    let old = rule.noncurrent_days != 0 && midnight(successor_ms, rule.noncurrent_days) <= now_ms;
+                    covers(rule, version) && old && newer >= rule.noncurrent_keep
+                });
+                successor_ms = version.modified_ms;
+                if gone {
+                    self.ended += 1;
+                } else {
+                    newer += 1;
+                    kept.push(version.clone());
+                }
+            }
+            self.model.insert(key.to_vec(), kept);
+            if ends {
+                self.ended += 1;
+                self.succeed(key, self.version(true, 0, false));
+            }
+        }
+    }
+
+    fn expire(&mut self) {
+        for _ in 0..1000 {
+            self.world.apply(0);
+            let Some(work) = lifecycle::next(&self.world.store, b"", self.world.now_ms).unwrap() else { return };
+            self.world.run(Command::Expire { bucket: work.bucket, pass: work.pass }).unwrap();
+        }
+        panic!("a pass comes to its end");
+    }
+
+    fn check(&mut self, when: &str) {
+        let found: Vec<_> = self.list().into_iter().map(|(key, version, _)| (key, version)).collect();
+        let versions = |(key, versions): (&Vec<u8>, &Vec<Version>)| {
+            versions.iter().map(|version| (key.clone(), Version { tag: false, ..version.clone() })).collect::<Vec<_>>()
+        };
+        assert_eq!(found, self.model.iter().flat_map(versions).collect::<Vec<_>>(), "{when}: {:?}", self.rules);
+        assert_eq!(invariants::check(&self.world.store).unwrap(), Vec::<String>::new());
+    }
+}
+
+#[test]
+fn newer_versions_that_go_while_a_pass_goes_on_protect_nothing() {
+    let mut test = Test::new(1);
+    while test.versioning != Versioning::Enabled {
+        test = Test::new(test.world.rng.next_u64());
+    }
+    test.rules = vec![Rule { noncurrent_days: 1, noncurrent_keep: 2, ..Rule::default() }];
+    let document = om::Lifecycle { rules: test.rules.clone() }.encode_to_vec().into();
+    let kind = SettingKind::Lifecycle;
+    let put_rules = Command::PutSetting { address: test.at.clone(), by: Test::alice(), kind, document: Some(document) };
+    test.world.run(put_rules).unwrap();
+    for _ in 0..8 {
+        test.world.now_ms += 1;
+        test.world.run(Command::CommitKey(put(test.at.clone(), b"b", "alice", vec![7]))).unwrap();
+    }
+    test.world.now_ms += 3 * DAY_MS;
+    test.world.apply(0);
+    let work = lifecycle::next(&test.world.store, b"", test.world.now_ms).unwrap().unwrap();
+    test.world.run(Command::Expire { bucket: work.bucket, pass: work.pass }).unwrap();
+    let left = test.list();
+    assert!(left.len() > 4, "the pass goes on: {left:?}");
+    let latest = DeleteKey {
+        address: test.at.clone(),
+        key: name(b"b"),
+        version: VersionId::parse(&left[0].2),
+        conditions: Conditions::default(),
+        must_exist: false,
+        bypass: false,
+    };
+    test.world.run(Command::DeleteKey(latest)).unwrap();
+    test.expire();
+    assert_eq!(test.list().len(), 3, "the latest, and two before it");
+}
+
+#[test]
+fn what_is_left_after_each_day_is_what_the_rules_say() {
+    let mut ended = 0;
+    for seed in seeds(60) {
+        let mut test = Test::new(seed);
+        for day in 0..12 {
+            if test.world.chance(4) {
+                test.set_rules();
+            }
+            if test.versioning != Versioning::Off && test.world.chance(6) {
+                let other = [Versioning::Enabled, Versioning::Suspended][test.world.pick(2)];
+                test.keep_versions(other);
+            }
+            for _ in 0..test.world.pick(8) {
+                test.world.now_ms += 1 + test.world.rng.below(DAY_MS / 10);
+                if test.world.chance(3) { test.delete() } else { test.write() }
+            }
+            test.check(&format!("seed {seed} day {day}, before"));
+            test.world.now_ms = midnight(test.world.now_ms + 1, 0) + test.world.rng.below(1000);
+            test.expire_in_model();
+            test.expire();
+            test.check(&format!("seed {seed} day {day}, after"));
+        }
+        ended += test.ended;
+    }
+    assert!(ended > 200, "{ended} is few");
+}

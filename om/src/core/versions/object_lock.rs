@@ -1,0 +1,310 @@
+//! Object lock: versions that nobody deletes before their time (S3 User Guide, "Locking objects with Object Lock").
+//!
+//! A bucket that has it keeps versions for good. So a version's bytes leave by one way only, [`Tx::delete_versions`], and there it is judged, whoever asks: a client of S3, the
+//! command line, or the rules of a life cycle.
+
+use ozone_common::time::Utc;
+use ozone_common::{Error, ErrorCode};
+
+use crate::core::command::LockChange;
+use crate::core::transaction::Tx;
+use crate::tables::bucket::{BucketLockRow, BucketRow, Versioning};
+use crate::tables::key::{KeyRow, LockRow, MetaRow};
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+/// Its time can only be made longer.
+const COMPLIANCE: u32 = 2;
+
+/// Judges whether a bucket can have it.
+pub(crate) fn check_bucket(bucket: &BucketRow) -> Result<(), Error> {
+    if bucket.lock.is_none() || bucket.versioning() == Versioning::Enabled {
+        return Ok(());
+    }
+    let text = "a bucket with object lock keeps versions: enable versioning first, and never suspend it";
+    Err(Error::new(ErrorCode::InvalidBucketState, text))
+}
+
+fn not_enabled() -> Error {
+    Error::new(ErrorCode::LockNotEnabled, "the bucket has no object lock")
+}
+
+/// Judges the lock that comes with a key or upload to be made.
+pub(crate) fn check_new(bucket: &BucketRow, meta: Option<&MetaRow>, now_ms: u64) -> Result<(), Error> {
+    match meta.and_then(|meta| meta.lock.as_ref()) {
+        None => Ok(()),
+        Some(_) if bucket.lock.is_none() => Err(not_enabled()),
+        Some(lock) => check_time(lock, now_ms),
+    }
+}
+
+fn check_time(lock: &LockRow, now_ms: u64) -> Result<(), Error> {
+    match lock.mode != 0 && lock.until_ms <= now_ms {
+        true => Err(Error::invalid("the time until which an object is retained must be in the future")),
+        false => Ok(()),
+    }
+}
+
+/// What a new key has besides its bytes: retained for as long as its bucket says, where nothing else is said.
+pub(super) fn with_default(bucket: &BucketRow, meta: Option<MetaRow>, now_ms: u64) -> Option<MetaRow> {
+    let Some(default) = bucket.lock.as_ref().filter(|default| default.mode != 0) else { return meta };
+    let meta = meta.unwrap_or_default();
+    let lock = meta.lock.unwrap_or_default();
+    let lock = match lock.mode {
+        0 => LockRow { mode: default.mode, until_ms: until(default, now_ms), ..lock },
+        _ => lock,
+    };
+    Some(MetaRow { lock: Some(lock), ..meta })
+}
+
+fn until(default: &BucketLockRow, now_ms: u64) -> u64 {
+    let at = Utc::from_ms(now_ms);
+    let at = Utc { year: at.year + u64::from(default.years), ..at };
+    // The 29th of February is followed by the first of March.
+    let years_on = at.to_ms().or_else(|| Utc { month: 3, day: 1, ..at }.to_ms()).unwrap_or(u64::MAX);
+    years_on.saturating_add(u64::from(default.days) * DAY_MS)
+}
+
+/// Whether a retention binds. `bypass`: it does not, unless it is of mode COMPLIANCE or of one that this build does not know.
+fn is_retained(lock: &LockRow, now_ms: u64, bypass: bool) -> bool {
+    lock.until_ms > now_ms && !(bypass && lock.mode < COMPLIANCE)
+}
+
+/// Judges whether a version may be deleted.
+pub(super) fn check_delete(tx: &Tx<'_>, row: &KeyRow, bypass: bool) -> Result<(), Error> {
+    let Some(lock) = row.meta.as_ref().and_then(|meta| meta.lock.as_ref()) else { return Ok(()) };
+    let text = match (lock.held == Some(true), is_retained(lock, tx.expiry_ms, bypass)) {
+        (false, false) => return Ok(()),
+        (true, _) => "the version is under legal hold".to_owned(),
+        (false, true) if lock.until_ms <= tx.stamp.now_ms => format!(
+            "the version is retained until {}, and the cluster's time is confirmed only up to {}; an admin can check \
+             it with `ozone admin om time`",
+            Utc::from_ms(lock.until_ms),
+            Utc::from_ms(tx.expiry_ms)
+        ),
+        (false, true) => format!("the version is retained until {}", Utc::from_ms(lock.until_ms)),
+    };
+    Err(Error::new(ErrorCode::ObjectLocked, text))
+}
+
+impl Tx<'_> {
+    /// Whether who asks to pass by retentions may do so.
+    pub fn may_bypass(&self, bucket: &BucketRow, asked: bool) -> bool {
+        asked && self.by.require_owner(&bucket.owner, "retentions").is_ok()
+    }
+}
+
+/// What becomes of a version's lock.
+pub(crate) fn change(
+    tx: &Tx<'_>,
+    bucket: &BucketRow,
+    lock: Option<LockRow>,
+    change: &LockChange,
+) -> Result<LockRow, Error> {
+    if bucket.lock.is_none() {
+        return Err(not_enabled());
+    }
+    let (mut lock, now_ms) = (lock.unwrap_or_default(), tx.stamp.now_ms);
+    if let Some((mode, until_ms)) = change.retention {
+        check_time(&LockRow { mode, until_ms, held: None }, now_ms)?;
+        let is_stronger = mode == lock.mode && until_ms >= lock.until_ms;
+        if !is_stronger && is_retained(&lock, tx.expiry_ms, tx.may_bypass(bucket, change.bypass)) {
+            let text =
+                format!("the version is retained until {}: that can be made longer", Utc::from_ms(lock.until_ms));
+            return Err(Error::new(ErrorCode::ObjectLocked, text));
+        }
+        (lock.mode, lock.until_ms) = (mode, until_ms);
+    }
+    lock.held = change.held.or(lock.held);
+    Ok(lock)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::command::*;
+    use crate::core::invariants;
+    use crate::core::test_support::{World, address, bucket, delete, name, put};
+    use crate::core::versions::lifecycle;
+    use ozone_proto::om::v1::{Lifecycle, lifecycle::Rule, om_response::Op};
+    use prost::Message;
+
+    const GOVERNANCE: u32 = 1;
+
+    struct Test {
+        world: World,
+        at: Address,
+    }
+
+    impl Test {
+        /// A bucket of alice with object lock.
+        fn new(lock: BucketLockRow) -> Self {
+            let mut world = World::new(1);
+            let at = address(&("s3v".into(), "locked".into()));
+            let create = CreateBucket { lock: Some(lock), ..bucket(at.clone(), "alice", Layout::ObjectStore) };
+            world.run(Command::CreateBucket(create)).unwrap();
+            Self { world, at }
+        }
+
+        fn make(&mut self, lock: Option<LockRow>) -> Result<VersionId, ErrorCode> {
+            let mut commit = put(self.at.clone(), b"k", "alice", "x");
+            commit.facts.meta = lock.map(|lock| MetaRow { lock: Some(lock), ..MetaRow::default() });
+            match self.world.run(Command::CommitKey(commit))? {
+                Op::KeyCommitted(made) => Ok(VersionId::parse(&made.version).unwrap()),
+                other => panic!("{other:?}"),
+            }
+        }
+
+        fn set(&mut self, retention: Option<(u32, u64)>, held: Option<bool>, bypass: bool) -> Result<(), ErrorCode> {
+            let change = MetaChange::Lock(LockChange { retention, held, bypass });
+            let set = SetMeta { address: self.at.clone(), key: name(b"k"), version: None, if_generation: 0, change };
+            self.world.run(Command::SetMeta(set)).map(drop)
+        }
+
+        fn delete(&mut self, version: VersionId, bypass: bool) -> Result<(), ErrorCode> {
+            let Command::DeleteKey(delete) = delete(self.at.clone(), b"k") else { unreachable!() };
+            let delete = DeleteKey { version: Some(version), bypass, ..delete };
+            self.world.run(Command::DeleteKey(delete)).map(drop)
+        }
+    }
+
+    #[test]
+    fn a_retention_binds_until_its_time_is_over() {
+        let (now, locked) = (World::new(1).now_ms, Err(ErrorCode::ObjectLocked));
+        let (early, late) = (now + 1000, now + 2000);
+        // What it is, what it is to be, and whether that goes without and with a bypass.
+        for (is, to_be, without, with) in [
+            ((GOVERNANCE, early), (GOVERNANCE, late), Ok(()), Ok(())),
+            ((GOVERNANCE, late), (GOVERNANCE, early), locked, Ok(())),
+            ((GOVERNANCE, late), (COMPLIANCE, late), locked, Ok(())),
+            ((GOVERNANCE, late), (0, 0), locked, Ok(())),
+            ((COMPLIANCE, early), (COMPLIANCE, late), Ok(()), Ok(())),
+            ((COMPLIANCE, late), (COMPLIANCE, early), locked, locked),
+            ((COMPLIANCE, late), (GOVERNANCE, late), locked, locked),
+            ((COMPLIANCE, late), (0, 0), locked, locked),
+            ((0, 0), (COMPLIANCE, early), Ok(()), Ok(())),
+        ] {
+            let (mode, until_ms) = is;
+            let made = || {
+                let mut test = Test::new(BucketLockRow::default());
+                let version = test.make((mode != 0).then_some(LockRow { mode, until_ms, held: None })).unwrap();
+                (test, version)
+            };
+            for (bypass, expected) in [(false, without), (true, with)] {
+                let (mut test, version) = made();
+                let goes = mode == 0 || bypass && mode == GOVERNANCE;
+                assert_eq!(test.delete(version, bypass).is_ok(), goes, "{is:?} {bypass}");
+                let (mut test, version) = made();
+                assert_eq!(test.set(Some(to_be), None, bypass), expected, "{is:?} {to_be:?} {bypass}");
+                test.world.now_ms = late;
+                assert_eq!(test.delete(version, false), Ok(()), "its time is over");
+            }
+        }
+        let mut test = Test::new(BucketLockRow::default());
+        assert_eq!(test.make(Some(LockRow { mode: 1, until_ms: now, held: None })), Err(ErrorCode::InvalidArgument));
+        test.make(None).unwrap();
+        assert_eq!(test.set(Some((1, now)), None, true), Err(ErrorCode::InvalidArgument));
+    }
+
+    #[test]
+    fn locks_end_and_objects_expire_only_by_the_confirmed_time() {
+        let mut test = Test::new(BucketLockRow { mode: COMPLIANCE, days: 30, years: 0 });
+        let retained = test.make(None).unwrap();
+        let by = Caller { user: "alice".into(), ..Caller::default() };
+        let rules = vec![Rule { expire_days: 30, ..Rule::default() }];
+        let document = Some(Lifecycle { rules }.encode_to_vec().into());
+        let (address, kind) = (test.at.clone(), SettingKind::Lifecycle);
+        test.world.run(Command::PutSetting { address, by, kind, document }).unwrap();
+        test.world.expiry_ms = test.world.now_ms;
+        let expires = |test: &mut Test| {
+            test.world.now_ms += 40 * DAY_MS;
+            test.world.apply(0);
+            let work = lifecycle::next(&test.world.store, b"", test.world.now_ms).unwrap().unwrap();
+            test.world.run(Command::Expire { bucket: work.bucket, pass: work.pass }).unwrap();
+            test.world.apply(0);
+            crate::core::lookup(&test.world.store, &test.at, &name(b"k")).is_err()
+        };
+        assert!(!expires(&mut test));
+        assert_eq!(test.delete(retained, true), Err(ErrorCode::ObjectLocked));
+        assert_eq!(test.set(Some((GOVERNANCE, u64::MAX >> 20)), None, true), Err(ErrorCode::ObjectLocked));
+        test.world.expiry_ms = u64::MAX;
+        assert!(expires(&mut test));
+        assert_eq!(test.delete(retained, false), Ok(()));
+    }
+
+    #[test]
+    fn nothing_deletes_what_is_locked() {
+        let mut test = Test::new(BucketLockRow { mode: COMPLIANCE, days: 0, years: 1 });
+        let retained = test.make(None).unwrap();
+        let year_on = test.world.now_ms + 365 * DAY_MS;
+        // A delete marker hides it, and goes again.
+        test.world.run(delete(test.at.clone(), b"k")).unwrap();
+        let by = Caller { user: "alice".into(), ..Caller::default() };
+        let rules = vec![Rule { expire_days: 1, noncurrent_days: 1, ..Rule::default() }];
+        let document = Some(Lifecycle { rules }.encode_to_vec().into());
+        let (address, kind) = (test.at.clone(), SettingKind::Lifecycle);
+        test.world.run(Command::PutSetting { address, by: by.clone(), kind, document }).unwrap();
+        test.world.now_ms = year_on - 1;
+        let pass = |test: &mut Test| {
+            for _ in 0..10 {
+                test.world.apply(0);
+                let Some(work) = lifecycle::next(&test.world.store, b"", test.world.now_ms).unwrap() else { return };
+                test.world.run(Command::Expire { bucket: work.bucket, pass: work.pass }).unwrap();
+            }
+        };
+        pass(&mut test);
+        let keys = vec![Ok((name(b"k"), Some(retained)))];
+        let many = Command::DeleteKeys { address: test.at.clone(), keys, bypass: true };
+        let Op::Deleted(reply) = test.world.run(many).unwrap() else { panic!() };
+        assert_eq!(reply.errors[0].code, ErrorCode::ObjectLocked as u32);
+        assert_eq!(test.delete(retained, true), Err(ErrorCode::ObjectLocked));
+        let drop_bucket = Command::DeleteBucket { address: test.at.clone() };
+        assert_eq!(test.world.run(drop_bucket).err(), Some(ErrorCode::BucketNotEmpty));
+        let change = BucketChange { versioning: Some(Versioning::Suspended), ..BucketChange::default() };
+        let suspend = Command::UpdateBucket { address: test.at.clone(), by, change };
+        assert_eq!(test.world.run(suspend).err(), Some(ErrorCode::InvalidBucketState));
+
+        test.world.now_ms = year_on + 2 * DAY_MS;
+        pass(&mut test);
+        assert_eq!(test.delete(retained, false), Ok(()), "the life cycle has ended it already, or it may be ended now");
+        assert_eq!(invariants::check(&test.world.store).unwrap(), Vec::<String>::new());
+    }
+
+    #[test]
+    fn legal_hold_binds_everybody_until_it_is_ended() {
+        let mut test = Test::new(BucketLockRow::default());
+        let version = test.make(Some(LockRow { mode: 0, until_ms: 0, held: Some(true) })).unwrap();
+        test.world.now_ms += 1000 * DAY_MS;
+        assert_eq!(test.delete(version, true), Err(ErrorCode::ObjectLocked));
+        test.set(None, Some(false), false).unwrap();
+        assert_eq!(test.delete(version, false), Ok(()));
+    }
+
+    #[test]
+    fn a_lock_that_is_not_understood_is_not_taken_for_none() {
+        let mut test = Test::new(BucketLockRow { mode: COMPLIANCE + 1, days: 1, years: 0 });
+        let version = test.make(None).unwrap();
+        assert_eq!(test.delete(version, true), Err(ErrorCode::ObjectLocked));
+        assert_eq!(test.set(Some((0, 0)), None, true), Err(ErrorCode::ObjectLocked));
+
+        let lock = Some(BucketLockRow { mode: COMPLIANCE, days: 1, years: 0 });
+        let mut stored = BucketRow { lock, ..BucketRow::default() }.encode_to_vec();
+        // The number of days never ends.
+        *stored.last_mut().unwrap() = 0xff;
+        let read = crate::tables::decode::<BucketRow>(crate::tables::bucket::TABLE, stored.into());
+        assert!(matches!(read, Err(ozone_kvstore::Error::Corrupt { .. })));
+    }
+
+    #[test]
+    fn years_are_those_of_the_calendar() {
+        let row = |days, years| BucketLockRow { mode: 1, days, years };
+        let leap_day = Utc { year: 2024, month: 2, day: 29, hour: 12, minute: 0, second: 0, millisecond: 0 };
+        let now = leap_day.to_ms().unwrap();
+        for (lock, text) in [
+            (row(1, 0), "2024-03-01T12:00:00.000Z"),
+            (row(0, 1), "2025-03-01T12:00:00.000Z"),
+            (row(0, 4), "2028-02-29T12:00:00.000Z"),
+        ] {
+            assert_eq!(Utc::from_ms(until(&lock, now)).to_string(), text);
+        }
+    }
+}

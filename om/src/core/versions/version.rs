@@ -1,0 +1,409 @@
+//! S3's versions: what a key was before stays until it is deleted by its version id (S3 User Guide, "Using versioning in S3 buckets").
+//!
+//! The latest version is the key's row, or a delete marker where there is no key; every other one, and every marker, is a row of `version`. So reads and listings of keys
+//! cost what they cost without versions. A version that is `null` is found by the row that came after it, so replacing it reads no other.
+
+use std::collections::BTreeSet;
+use std::iter::Peekable;
+use std::ops::Bound;
+
+use bytes::Bytes;
+use ozone_common::id::{BucketId, DirectoryId};
+use ozone_common::{Error, ErrorCode};
+use ozone_kvstore::{Read, Rows, prefix_end};
+use ozone_proto::om::v1 as om;
+
+use super::object_lock;
+use crate::core::Stop;
+use crate::core::command::Address;
+use crate::core::directories::path::{Place, find_object};
+use crate::core::identity::acl;
+use crate::core::queries::list::{common_prefix, page_limit, scan_from};
+use crate::core::queries::read::key_info;
+use crate::core::queries::walk::Walk;
+use crate::core::snapshots::history::Leaving;
+use crate::core::transaction::{Tx, find_bucket};
+use crate::tables::bucket::{BucketRow, Layout, Versioning};
+use crate::tables::key::{self, KeyRow};
+use crate::tables::usage::UsageRow;
+use crate::tables::version::{self, VersionId, VersionRow};
+use crate::tables::{decode, encode, open, past};
+
+/// A row's version id as the wire has it: none where the bucket never kept versions.
+pub(crate) fn id_text(bucket: &BucketRow, row: &KeyRow) -> String {
+    match bucket.versioning() {
+        Versioning::Off => String::new(),
+        Versioning::Enabled | Versioning::Suspended => VersionId::of(row).to_string(),
+    }
+}
+
+/// Generation of the version `null`, by the latest version; 0 = there is none. It may have been deleted since.
+fn null_of(latest: Option<&KeyRow>) -> u64 {
+    latest.map_or(0, |row| if row.versioned { row.null_version } else { row.generation })
+}
+
+/// A version of a key. A delete marker is one too.
+pub(crate) fn find(
+    view: &dyn Read,
+    bucket: &BucketRow,
+    name: &[u8],
+    wanted: VersionId,
+) -> Result<Option<VersionRow>, Stop> {
+    let id = BucketId(bucket.id);
+    let there = find_object(view, bucket, name, None)?.map(|entry| entry.row);
+    let generation = match (wanted, &there) {
+        (_, Some(row)) if VersionId::of(row) == wanted => {
+            return Ok(there.map(VersionRow::current));
+        }
+        (VersionId::Of(generation), _) => generation,
+        (VersionId::Null, Some(row)) => row.null_version,
+        (VersionId::Null, None) => null_of(version::latest(view, id, name)?.and_then(|latest| latest.row).as_ref()),
+    };
+    let found = version::get(view, id, name, generation)?;
+    Ok(found.filter(|found| found.row.as_ref().is_some_and(|row| VersionId::of(row) == wanted)))
+}
+
+impl Tx<'_> {
+    /// Puts a key in the place of the one that is there, whose rights it keeps. To S3 it belongs to whoever writes it; to others the owner stays, too.
+    pub fn put_key(
+        &mut self,
+        bucket: &BucketRow,
+        place: &Place,
+        there: Option<&KeyRow>,
+        row: KeyRow,
+    ) -> Result<om::KeyCommitted, Stop> {
+        let (owner, acl) = match there {
+            Some(there) if self.by.judged => (row.owner.clone(), there.acl.clone()),
+            Some(there) => (there.owner.clone(), there.acl.clone()),
+            None => (row.owner.clone(), acl::of_new_key(self.view, bucket, &place.above, &place.name)?),
+        };
+        let row = KeyRow { meta: object_lock::with_default(bucket, row.meta, self.stamp.now_ms), ..row };
+        let row = KeyRow { owner, acl, ..self.succeed(bucket, place, there, row)? };
+        self.put_entry(BucketId(bucket.id), place, &row)?;
+        Ok(om::KeyCommitted {
+            generation: row.generation,
+            modified_ms: row.modified_ms,
+            replaced: there.is_some(),
+            version: id_text(bucket, &row),
+        })
+    }
+
+    /// Removes a key. Where the bucket keeps versions, all that changes is that a delete marker is the latest one; also where no key was.
+    pub fn delete_key(
+        &mut self,
+        bucket: &BucketRow,
+        place: &Place,
+        there: Option<&KeyRow>,
+    ) -> Result<om::KeyDeleted, Stop> {
+        let id = BucketId(bucket.id);
+        if there.is_some() {
+            self.batch.delete(key::TABLE, key::key(id, &place.name));
+        }
+        let marker = KeyRow {
+            generation: self.stamp.sequence,
+            modified_ms: self.stamp.now_ms,
+            owner: self.own(bucket),
+            ..KeyRow::default()
+        };
+        let marker = self.succeed(bucket, place, there, marker)?;
+        if bucket.versioning() == Versioning::Off {
+            return Ok(om::KeyDeleted::default());
+        }
+        self.usage(id, DirectoryId::ROOT)?.add_version(&marker);
+        let version = VersionId::of(&marker).to_string();
+        let key = past::key(id, &place.name, marker.generation);
+        self.batch.put(version::TABLE, key, encode(&VersionRow { row: Some(marker), removed: 0 }));
+        Ok(om::KeyDeleted { version, delete_marker: true })
+    }
+
+    /// Makes room for `row` as the latest version: the key that is there becomes an earlier one, or goes.
+    fn succeed(
+        &mut self,
+        bucket: &BucketRow,
+        place: &Place,
+        there: Option<&KeyRow>,
+        row: KeyRow,
+    ) -> Result<KeyRow, Stop> {
+        let id = BucketId(bucket.id);
+        let versioning = bucket.versioning();
+        if versioning == Versioning::Off {
+            if let Some(old) = there {
+                self.replace_entry(id, place, old)?;
+            }
+            return Ok(row);
+        }
+        let null = match there {
+            Some(old) => null_of(Some(old)),
+            None => null_of(version::latest(self.view, id, &place.name)?.and_then(|latest| latest.row).as_ref()),
+        };
+        let enabled = versioning == Versioning::Enabled;
+        match there {
+            Some(old) if enabled || old.versioned => {
+                self.outlive(id, &place.name, old)?;
+                let less = UsageRow::of(old);
+                self.count(id, &place.above, |usage| usage.subtract(&less))?;
+                self.usage(id, DirectoryId::ROOT)?.add_version(old);
+                self.end_lease(id, old.lease)?;
+                let earlier =
+                    VersionRow { row: Some(KeyRow { lease: 0, ..old.clone() }), removed: self.stamp.sequence };
+                self.batch.put(version::TABLE, past::key(id, &place.name, old.generation), encode(&earlier));
+            }
+            Some(old) => self.replace_entry(id, place, old)?,
+            None => {}
+        }
+        if enabled {
+            return Ok(KeyRow { versioned: true, null_version: null, ..row });
+        }
+        if let Some(old) = version::get(self.view, id, &place.name, null)? {
+            self.drop_version(id, &place.name, old)?;
+        }
+        Ok(row)
+    }
+
+    /// An earlier version, or a delete marker, is deleted for good.
+    fn drop_version(&mut self, bucket: BucketId, name: &[u8], version: VersionRow) -> Result<(), Stop> {
+        let (removed, is_marker, row) = (version.removed, version.is_marker(), version.into_row());
+        self.batch.delete(version::TABLE, past::key(bucket, name, row.generation));
+        self.usage(bucket, DirectoryId::ROOT)?.subtract_version(&row);
+        if is_marker {
+            return Ok(());
+        }
+        self.retire(bucket, name, &row, Leaving { removed, not_before_ms: 0 })
+    }
+
+    /// Deletes versions of a key for good, but for those that are locked. Where the latest is among them, the latest of the others takes its place.
+    pub fn delete_versions(
+        &mut self,
+        bucket: &BucketRow,
+        name: &[u8],
+        versions: &[VersionId],
+        bypass: bool,
+    ) -> Result<Vec<Result<om::KeyDeleted, Error>>, Stop> {
+        let (id, place) = (BucketId(bucket.id), Place { name: name.to_vec(), above: Vec::new() });
+        let there = key::get(self.view, id, name)?;
+        let latest = match &there {
+            Some(row) => Some(row.clone()),
+            None => version::latest(self.view, id, name)?.and_then(|latest| latest.row),
+        };
+        let mut gone = BTreeSet::new();
+        let mut deleted = Vec::with_capacity(versions.len());
+        for wanted in versions {
+            let mut told = om::KeyDeleted { version: wanted.to_string(), delete_marker: false };
+            let generation = match wanted {
+                VersionId::Null => null_of(latest.as_ref()),
+                VersionId::Of(generation) => *generation,
+            };
+            let is_wanted = |row: &KeyRow| row.generation == generation && VersionId::of(row) == *wanted;
+            let is_latest = there.as_ref().is_some_and(is_wanted);
+            let old = if is_latest { None } else { version::get(self.view, id, name, generation)? };
+            let old = old.filter(|old| old.row.as_ref().is_some_and(is_wanted));
+            let row = if is_latest { there.as_ref() } else { old.as_ref().and_then(|old| old.row.as_ref()) };
+            if let Some(Err(locked)) = row.map(|row| object_lock::check_delete(self, row, bypass)) {
+                deleted.push(Err(locked));
+                continue;
+            }
+            if is_latest {
+                gone.insert(generation);
+            } else if let Some(old) = old
+                && gone.insert(generation)
+            {
+                told.delete_marker = old.is_marker();
+                self.drop_version(id, name, old)?;
+            }
+            deleted.push(Ok(told));
+        }
+        if !latest.is_some_and(|row| gone.contains(&row.generation)) {
+            return Ok(deleted);
+        }
+        if let Some(row) = &there {
+            self.batch.delete(key::TABLE, key::key(id, name));
+            self.replace_entry(id, &place, row)?;
+        }
+        let view = self.view;
+        for entry in view.scan_prefix(version::TABLE, &past::prefix(id, name), Bound::Unbounded)? {
+            let (row_key, value) = entry?;
+            let next: VersionRow = decode(version::TABLE, value)?;
+            if next.row.as_ref().is_some_and(|row| gone.contains(&row.generation)) {
+                continue;
+            }
+            if !next.is_marker() {
+                let row = next.into_row();
+                self.batch.delete(version::TABLE, row_key);
+                self.usage(id, DirectoryId::ROOT)?.subtract_version(&row);
+                // In between something else was there, or nothing.
+                self.put_entry(id, &place, &KeyRow { since: self.stamp.sequence, ..row })?;
+            }
+            break;
+        }
+        Ok(deleted)
+    }
+}
+
+/// Keys with their rows of `version`: by name, the latest version first.
+pub(crate) struct Versions<'a> {
+    keys: Walk<'a>,
+    /// Read ahead.
+    key: Option<(Bytes, KeyRow)>,
+    earlier: Peekable<Rows<'a>>,
+    /// The name whose latest version has been seen.
+    seen: Option<Bytes>,
+}
+
+impl<'a> Versions<'a> {
+    /// Begins with names at or after `from`.
+    pub fn from(view: &'a dyn Read, bucket: &BucketRow, prefix: &[u8], from: Bound<&[u8]>) -> Result<Self, Stop> {
+        let id = BucketId(bucket.id);
+        let start = match from {
+            Bound::Included(name) => Bound::Included(past::prefix(id, name)),
+            Bound::Excluded(name) => prefix_end(&past::prefix(id, name)).map_or(Bound::Unbounded, Bound::Included),
+            Bound::Unbounded => Bound::Unbounded,
+        };
+        let start = start.as_ref().map(|key| &key[..]);
+        Self::open(view, bucket, prefix, from, start, None)
+    }
+
+    /// Begins behind a version of a key.
+    pub fn behind(
+        view: &'a dyn Read,
+        bucket: &BucketRow,
+        prefix: &[u8],
+        name: &Bytes,
+        version: u64,
+    ) -> Result<Self, Stop> {
+        let start = past::key(BucketId(bucket.id), name, version);
+        Self::open(view, bucket, prefix, Bound::Excluded(&name[..]), Bound::Excluded(&start), Some(name.clone()))
+    }
+
+    fn open(
+        view: &'a dyn Read,
+        bucket: &BucketRow,
+        prefix: &[u8],
+        names: Bound<&[u8]>,
+        rows: Bound<&[u8]>,
+        seen: Option<Bytes>,
+    ) -> Result<Self, Stop> {
+        let mut keys = Walk::from(view, bucket, names, None)?;
+        let key = keys.next()?;
+        let whole = past::beginning(BucketId(bucket.id), prefix);
+        let earlier = scan_from(view, version::TABLE, &whole, rows)?.peekable();
+        Ok(Self { keys, key, earlier, seen })
+    }
+
+    /// The next version, and whether it is its key's latest.
+    pub fn next(&mut self) -> Result<Option<(Bytes, VersionRow, bool)>, Stop> {
+        let earlier = match self.earlier.peek() {
+            None => None,
+            Some(Ok((row_key, _))) => Some(past::split(row_key)?.0),
+            Some(Err(_)) => {
+                return Err(self
+                    .earlier
+                    .next()
+                    .and_then(Result::err)
+                    .map_or_else(|| Error::internal("a row that could not be read was").into(), Stop::from));
+            }
+        };
+        if let Some((name, row)) = self.key.take_if(|(name, _)| earlier.as_ref().is_none_or(|earlier| *name <= earlier))
+        {
+            self.key = self.keys.next()?;
+            self.seen = Some(name.clone());
+            return Ok(Some((name, VersionRow::current(row), true)));
+        }
+        let (Some(name), Some(entry)) = (earlier, self.earlier.next()) else { return Ok(None) };
+        let row = decode(version::TABLE, entry?.1)?;
+        let latest = self.seen.as_ref() != Some(&name);
+        self.seen = Some(name.clone());
+        Ok(Some((name, row, latest)))
+    }
+}
+
+/// A page of versions.
+pub(crate) fn list(view: &dyn Read, address: &Address, request: &om::ListVersions) -> Result<om::VersionList, Stop> {
+    let bucket = find_bucket(view, address)?;
+    let om::ListVersions { prefix, delimiter, key_marker: marker, version_marker, .. } = request;
+    let limit = page_limit(request.limit);
+    let mut page = om::VersionList::default();
+    let after = match VersionId::parse(version_marker) {
+        _ if version_marker.is_empty() => None,
+        None => {
+            return Err(Error::invalid(format!("version id marker `{}` is none", version_marker.escape_debug())).into());
+        }
+        // Where that was deleted meanwhile, the key's versions are told once more rather than not at all.
+        Some(VersionId::Null) => {
+            Some(find(view, &bucket, marker, VersionId::Null)?.map_or(u64::MAX, |at| at.into_row().generation))
+        }
+        Some(VersionId::Of(generation)) => Some(generation),
+    };
+    let behind = common_prefix(marker, prefix, delimiter).map(prefix_end);
+    let mut versions = match (&behind, after) {
+        (Some(None), _) => return Ok(page),
+        (Some(Some(name)), _) => Versions::from(view, &bucket, prefix, Bound::Included(name))?,
+        (None, _) if marker < prefix => Versions::from(view, &bucket, prefix, Bound::Included(prefix))?,
+        (None, Some(u64::MAX)) => Versions::from(view, &bucket, prefix, Bound::Included(marker))?,
+        (None, Some(version)) => Versions::behind(view, &bucket, prefix, marker, version)?,
+        (None, None) if marker.is_empty() => Versions::from(view, &bucket, prefix, Bound::Unbounded)?,
+        (None, None) => Versions::from(view, &bucket, prefix, Bound::Excluded(marker))?,
+    };
+    while let Some((name, version, latest)) = versions.next()? {
+        if !name.starts_with(prefix) {
+            // Above the prefix, or behind it.
+            if name[..] > prefix[..] {
+                break;
+            }
+            continue;
+        }
+        let common = common_prefix(&name, prefix, delimiter).map(|common| name.slice(..common.len()));
+        let (is_marker, row) = (version.is_marker(), version.into_row());
+        if common.is_none() && row.implicit {
+            continue;
+        }
+        if page.versions.len() + page.common_prefixes.len() == limit {
+            page.truncated = true;
+            break;
+        }
+        match common {
+            None => {
+                let info = key_info(name.clone(), &row, &bucket, false);
+                page.last_version = VersionId::of(&row).to_string();
+                page.last_key = name;
+                page.versions
+                    .push(om::VersionInfo { info: Some(om::KeyInfo { delete_marker: is_marker, ..info }), latest });
+            }
+            Some(common) => {
+                let next = prefix_end(&common);
+                page.last_version = String::new();
+                page.last_key = common.clone();
+                page.common_prefixes.push(common);
+                match next {
+                    Some(next) => versions = Versions::from(view, &bucket, prefix, Bound::Included(&next))?,
+                    None => break,
+                }
+            }
+        }
+    }
+    Ok(page)
+}
+
+/// Refuses what would leave a key's versions behind.
+pub(crate) fn require_none(bucket: &BucketRow, what: &str, instead: &str) -> Result<(), Error> {
+    match bucket.versioning() {
+        Versioning::Off => Ok(()),
+        _ => Err(Error::new(ErrorCode::NotSupported, format!("{what} in a bucket that keeps versions: {instead}"))),
+    }
+}
+
+/// Judges a change of a bucket's versioning.
+pub(crate) fn check_change(view: &dyn Read, bucket: &BucketRow, to: Versioning) -> Result<(), Stop> {
+    let id = bucket.id.to_be_bytes();
+    if view.scan_prefix(open::TABLE, &id, Bound::Unbounded)?.next().is_some() {
+        let text = "files of the bucket are written to: versions can be kept once these are closed";
+        return Err(Error::new(ErrorCode::LeaseHeld, text).into());
+    }
+    if to == Versioning::Off && bucket.versioning() != Versioning::Off {
+        return Err(Error::invalid("a bucket that kept versions can suspend versioning, not forget it").into());
+    }
+    if to != Versioning::Off && bucket.layout() == Layout::FileSystemOptimized {
+        let text = "a bucket of layout FILE_SYSTEM_OPTIMIZED keeps no versions; snapshots keep what it was";
+        return Err(Error::new(ErrorCode::NotSupported, text).into());
+    }
+    Ok(())
+}
