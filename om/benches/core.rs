@@ -20,7 +20,7 @@ use ozone_om::core::command::{
     AclChange, AcquireGrant, Address, BucketChange, Caller, Change, Command, CommitKey, Conditions, CreateBucket, Data,
     Facts, InlinePolicy, Layout, Need, Object, Quota, What,
 };
-use ozone_om::core::{Directories, Settings, execute, list_keys, lookup};
+use ozone_om::core::{Directories, NamespaceView, Settings, execute, list_keys, lookup};
 use ozone_om::tables::TABLES;
 use ozone_om::tables::grant::GrantRange;
 use ozone_proto::common::v1::Block;
@@ -43,7 +43,8 @@ impl World {
         let view = View::new(&*self.store, &self.overlay);
         let settings =
             Settings { read_token_life_ms: 60_000, inline_max: 4096, acl_enabled: false, lease_soft_limit_ms: 60_000 };
-        let effects = execute(&settings, &self.directories.beside(&view), stamp, command).expect("the store reads");
+        let effects = execute(&settings, &NamespaceView::cached(&view, &self.directories), stamp, command)
+            .expect("the store reads");
         effects.reply.expect("nothing is refused");
         self.overlay.add(self.sequence, &effects.rows);
         self.waiting.push((self.sequence, effects.rows));
@@ -124,13 +125,14 @@ fn main() {
     let started = Instant::now();
     let lookups = count.min(100_000);
     for at in 0..lookups {
-        lookup(&*world.store, &address, &name(at.wrapping_mul(7919) % count)).expect("it is there");
+        lookup(&NamespaceView::uncached(&*world.store), &address, &name(at.wrapping_mul(7919) % count))
+            .expect("it is there");
     }
     println!("lookup: {:.2} us", started.elapsed().as_secs_f64() * 1e6 / lookups as f64);
     let started = Instant::now();
     let (mut after, mut listed) = (bytes::Bytes::new(), 0);
     loop {
-        let page = list_keys(&*world.store, &address, after).expect("a page");
+        let page = list_keys(&NamespaceView::uncached(&*world.store), &address, after).expect("a page");
         listed += page.keys.len();
         after = page.last;
         if !page.truncated {
@@ -197,7 +199,7 @@ fn paths(world: &mut World) {
         world.apply();
     }
     let known = Directories::default();
-    let view = known.beside(&*world.store);
+    let view = NamespaceView::cached(&*world.store, &known);
     for depth in [1, 10, 1, 10] {
         let started = Instant::now();
         for at in 0..FILES {

@@ -17,7 +17,6 @@ pub mod table;
 pub use batch::{Batch, Op};
 pub use table::{Table, TableOptions};
 
-use std::any::Any;
 use std::ops::Bound;
 use std::path::Path;
 
@@ -82,11 +81,6 @@ pub trait Read: Send + Sync {
 
     /// Rows whose keys lie within the bounds, as they are at the time of the call.
     fn scan(&self, table: Table, start: Bound<&[u8]>, end: Bound<&[u8]>, direction: Direction) -> Result<Rows<'_>>;
-
-    /// What a role keeps beside its rows, such as a cache of what they mean; a plain view has nothing.
-    fn beside(&self) -> Option<&(dyn Any + Send + Sync)> {
-        None
-    }
 
     /// Rows whose keys begin with `prefix`, ascending, from `from` on where that is further on.
     fn scan_prefix(&self, table: Table, prefix: &[u8], from: Bound<&[u8]>) -> Result<Rows<'_>> {

@@ -16,10 +16,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Step, Wakers, run};
 use crate::config::Config;
-use crate::core::Stop;
 use crate::core::command::{Address, Command};
 use crate::core::directories::trash;
 use crate::core::versions::lifecycle;
+use crate::core::{NamespaceView, Stop};
 use crate::log::Log;
 use crate::service::Om;
 use crate::tables::open::{self, OpenRow};
@@ -51,7 +51,7 @@ pub(crate) fn plan(view: &dyn Read, config: &Config, time: GroupTime, pass: &mut
     commands.extend(uploads(view, time.expiry_ms, config.upload_life.as_millis(), &mut pass.uploads)?);
     let interval_ms = config.trash_interval.as_millis();
     if std::mem::take(&mut pass.trash) && interval_ms != 0 {
-        let due = trash::plan(view, time, interval_ms, STEP_MAX)?;
+        let due = trash::plan(&NamespaceView::uncached(view), time, interval_ms, STEP_MAX)?;
         pass.trash = due.len() >= STEP_MAX;
         commands.extend(due);
     }

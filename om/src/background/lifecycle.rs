@@ -10,9 +10,9 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::{Step, run};
-use crate::core::Stop;
 use crate::core::command::Command;
 use crate::core::versions::lifecycle::{Found, Limits, Work, look, next};
+use crate::core::{NamespaceView, Stop};
 use crate::log::Log;
 use crate::service::Om;
 use crate::tables::bucket;
@@ -66,7 +66,7 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &mut Progress) -> Result<
             return Ok(None);
         };
         let Some(row) = bucket::by_id(&*store, work.bucket)? else { return Ok(Some((work, true))) };
-        let Found { pass, is_next_due, .. } = look(&*store, &row, &work.pass, now_ms, STEP)?;
+        let Found { pass, is_next_due, .. } = look(&NamespaceView::uncached(&*store), &row, &work.pass, now_ms, STEP)?;
         // The command is to see the end for itself.
         let has_news = pass.done || is_next_due;
         work.pass = PassRow { done: false, ..pass };

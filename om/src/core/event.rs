@@ -5,6 +5,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::name::KeyName;
+use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::transaction::{Tx, empty};

@@ -22,6 +22,7 @@ pub(crate) mod queries;
 pub(crate) mod snapshots;
 mod transaction;
 pub(crate) mod versions;
+mod view;
 
 #[cfg(test)]
 mod model_test;
@@ -54,6 +55,7 @@ use snapshots::snapshot;
 use transaction::Tx;
 pub(crate) use transaction::find_bucket;
 use versions::lifecycle;
+pub use view::NamespaceView;
 
 /// What the leader's settings say about changes.
 #[derive(Clone, Copy, Debug)]
@@ -142,7 +144,7 @@ impl Executor for Core {
 
     fn execute(&mut self, view: &dyn Read, stamp: Stamp, change: Change) -> ozone_kvstore::Result<Effects<Hint>> {
         self.directories.begin(stamp);
-        execute_until(self.expiry_ms, &self.settings, &self.directories.beside(view), stamp, change)
+        execute_until(self.expiry_ms, &self.settings, &NamespaceView::cached(view, &self.directories), stamp, change)
     }
 }
 
@@ -152,7 +154,7 @@ impl Executor for Core {
 /// Only where `view` cannot be read or holds rows that cannot be ours.
 pub fn execute(
     settings: &Settings,
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     stamp: Stamp,
     change: impl Into<Change>,
 ) -> ozone_kvstore::Result<Effects<Hint>> {
@@ -163,7 +165,7 @@ pub fn execute(
 fn execute_until(
     expiry_ms: u64,
     settings: &Settings,
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     stamp: Stamp,
     Change { by, needs, command }: Change,
 ) -> ozone_kvstore::Result<Effects<Hint>> {
@@ -248,7 +250,7 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, Stop> {
 /// # Errors
 /// As the operation LookupKey.
 pub fn lookup(
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     address: &command::Address,
     key: &ozone_common::name::KeyName,
 ) -> Result<ozone_proto::om::v1::KeyInfo, Error> {
@@ -261,7 +263,7 @@ pub fn lookup(
 /// # Errors
 /// As the operation ListKeys.
 pub fn list_keys(
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     address: &command::Address,
     start_after: bytes::Bytes,
 ) -> Result<ozone_proto::om::v1::KeyList, Error> {

@@ -750,11 +750,11 @@ impl Test {
                 info.key_count as u32;
             assert_eq!(info.key_count, bucket.keys.len() as u64);
             assert_eq!(info.used_bytes, bucket.keys.values().map(|object| object.length).sum::<u64>());
-            let listed = list::keys(&self.store, &at, &om::ListKeys::default()).unwrap();
+            let listed = list::keys(&self.view(), &at, &om::ListKeys::default()).unwrap();
             let names: Vec<&[u8]> = listed.keys.iter().map(|info| info.key.as_ref()).collect();
             assert_eq!(names, bucket.keys.keys().map(Vec::as_slice).collect::<Vec<_>>());
             for (key, object) in &bucket.keys {
-                let found = read::find_key(&self.store, &at, &name(key), Default::default()).unwrap();
+                let found = read::find_key(&self.view(), &at, &name(key), Default::default()).unwrap();
                 let found = read::describe_key(&self.store, &name(key), &found, true).unwrap();
                 assert_eq!((found.info.length, found.info.generation), (object.length, object.generation));
                 assert_eq!(found.info.meta.unwrap().etag_md5, object.md5);
@@ -766,13 +766,13 @@ impl Test {
             for ((_, snapshot), keys) in self.model.snapshots.iter().filter(|((of, _), _)| address(of) == at) {
                 let folder = format!(".snapshot/{snapshot}/").into_bytes();
                 let request = om::ListKeys { prefix: folder.clone().into(), ..Default::default() };
-                let listed = list::keys(&self.store, &at, &request).unwrap();
+                let listed = list::keys(&self.view(), &at, &request).unwrap();
                 let names: Vec<&[u8]> = listed.keys.iter().map(|info| &info.key[folder.len()..]).collect();
                 assert_eq!(names, keys.keys().map(Vec::as_slice).collect::<Vec<_>>(), "{snapshot}");
                 for (key, object) in keys {
                     let path = name(&[&folder[..], key].concat());
                     let found = read::find_key(
-                        &self.store,
+                        &self.view(),
                         &at,
                         &path,
                         read::Wanted { content: object.generation, ..Default::default() },

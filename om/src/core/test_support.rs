@@ -18,7 +18,7 @@ use ozone_proto::om::v1::{OmResponse, om_response::Op};
 use prost::Message;
 
 use super::command::*;
-use super::{Directories, Settings, execute_until};
+use super::{Directories, NamespaceView, Settings, execute_until};
 use crate::tables::TABLES;
 
 pub(super) const SETTINGS: Settings =
@@ -55,6 +55,11 @@ impl World {
         }
     }
 
+    /// Returns an uncached view of the applied rows.
+    pub fn view(&self) -> NamespaceView<'_> {
+        NamespaceView::uncached(&self.store)
+    }
+
     pub fn pick(&self, bound: usize) -> usize {
         self.rng.below(bound as u64) as usize
     }
@@ -76,8 +81,14 @@ impl World {
         let stamp = Stamp { now_ms: self.now_ms, term: self.term, sequence: self.sequence, layout: FIRST_LAYOUT };
         let view = View::new(&self.store, &self.overlay);
         self.directories.begin(stamp);
-        let effects =
-            execute_until(self.expiry_ms, &SETTINGS, &self.directories.beside(&view), stamp, command.into()).unwrap();
+        let effects = execute_until(
+            self.expiry_ms,
+            &SETTINGS,
+            &NamespaceView::cached(&view, &self.directories),
+            stamp,
+            command.into(),
+        )
+        .unwrap();
         if effects.reply.is_err() {
             assert!(effects.rows.is_empty(), "a refusal changes nothing");
         }

@@ -19,7 +19,7 @@ use super::command::{Address, Caller};
 use super::directories::path::{Directory, Entry, Place};
 use super::files::file::Holders;
 use super::snapshots::history::Leaving;
-use super::{Hint, Settings, Stop};
+use super::{Hint, NamespaceView, Settings, Stop};
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::deleted::{self, BlockSpan, DeletedDirectoryRow, DeletedPartsRow, DeletedRow};
 use crate::tables::key::{self, KeyRow, Slice};
@@ -31,7 +31,7 @@ use crate::tables::{corrupt, encode, value};
 /// See the module.
 pub(crate) struct Tx<'a> {
     pub settings: &'a Settings,
-    pub view: &'a dyn Read,
+    pub view: &'a NamespaceView<'a>,
     pub stamp: Stamp,
     /// The time by which data expires and locks end. It is before the stamp while the clocks are not confirmed.
     pub expiry_ms: u64,
@@ -84,7 +84,7 @@ pub(super) const FREED_MAX: usize = 50_000;
 const ROWS_BYTES_MAX: usize = 1 << 20;
 
 impl<'a> Tx<'a> {
-    pub fn new(settings: &'a Settings, view: &'a dyn Read, stamp: Stamp, by: Caller) -> Self {
+    pub fn new(settings: &'a Settings, view: &'a NamespaceView<'a>, stamp: Stamp, by: Caller) -> Self {
         Self {
             settings,
             view,

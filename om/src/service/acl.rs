@@ -5,6 +5,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, Om, reply};
+use crate::core::NamespaceView;
 use crate::core::command::Command;
 use crate::core::identity::acl;
 use crate::log::Log;
@@ -14,7 +15,7 @@ impl<L: Log> Om<L> {
     pub(super) async fn get_acl(&self, request: om::GetAcl) -> Result<Bytes, Error> {
         let object = access::object(request.object)?;
         self.log.read_barrier().await?;
-        Ok(reply(Op::Acl(acl::get(&*self.log.store(), &object)?)))
+        Ok(reply(Op::Acl(acl::get(&NamespaceView::uncached(&*self.log.store()), &object)?)))
     }
 
     pub(super) async fn change_acl(&self, context: &Context<'_>, request: om::ChangeAcl) -> Result<Bytes, Error> {

@@ -6,11 +6,11 @@ use ozone_common::limits::STAT_KEYS_MAX;
 use ozone_common::name::KeyName;
 use ozone_common::tag::OBJECT_TAGS_MAX;
 use ozone_common::{Error, ErrorCode};
-use ozone_kvstore::Read;
 use ozone_proto::common::v1::{Block, LocatedBlock};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, Om, reply};
+use crate::core::NamespaceView;
 use crate::core::command::{Address, Command, CommitKey, DeleteKey, Facts, LockChange, MetaChange, SetMeta};
 use crate::core::queries::list;
 use crate::core::queries::read::{self, Found};
@@ -111,20 +111,20 @@ impl<L: Log> Om<L> {
         };
         let many = {
             let store = self.log.store();
-            let at = read::find_key(&self.directories.beside(&*store), &address, &key, wanted)?;
+            let at = read::find_key(&NamespaceView::cached(&*store, &self.directories), &address, &key, wanted)?;
             if !at.spans_rows(want_data) {
                 return Ok(read::describe_key(&*store, &key, &at, want_data)?);
             }
             at.row.etag_parts > PARTS_INLINE_MAX
         };
-        let read = move |view: &dyn Read| {
+        let read = move |view: &NamespaceView<'_>| {
             let at = read::find_key(view, &address, &key, wanted)?;
             read::describe_key(view, &key, &at, want_data)
         };
         if many {
             self.read_many(read).await
         } else {
-            Ok(read(&self.directories.beside(&*self.log.store().snapshot()))?)
+            Ok(read(&NamespaceView::cached(&*self.log.store().snapshot(), &self.directories))?)
         }
     }
 

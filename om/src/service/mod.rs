@@ -39,7 +39,6 @@ use ozone_common::telemetry::{Outcome, Record, audit};
 use ozone_common::token::TokenKey;
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_consensus::group::GroupTime;
-use ozone_kvstore::Read;
 use ozone_proto::om::v1::{OmRequest, OmResponse, om_request, om_response};
 use ozone_rpc::session::{CallHandler, IncomingCall};
 use prost::Message;
@@ -51,8 +50,8 @@ use crate::blocks::read_leases::ReadLeases;
 use crate::blocks::scm_client::Scm;
 use crate::blocks::tokens::TokenMaker;
 use crate::config::Config;
-use crate::core::Directories;
 use crate::core::command::{Caller, Change, Command, Need};
+use crate::core::{Directories, NamespaceView};
 use crate::log::{Call, Log};
 use crate::metrics::Metrics;
 use crate::prepare::access;
@@ -245,10 +244,9 @@ impl<L: Log> Om<L> {
         }
         self.log.read_barrier().await?;
         let (store, by) = (self.log.store(), context.caller());
-        Ok(context
-            .needs
-            .iter()
-            .try_for_each(|need| crate::core::identity::acl::require(&self.directories.beside(&*store), &by, need))?)
+        Ok(context.needs.iter().try_for_each(|need| {
+            crate::core::identity::acl::require(&NamespaceView::cached(&*store, &self.directories), &by, need)
+        })?)
     }
 
     async fn dispatch(&self, context: &Context<'_>, op: om_request::Op) -> Result<Bytes, Error> {
@@ -364,14 +362,14 @@ impl<L: Log> Om<L> {
     /// Reads rows on a thread that may block: for what reads many.
     async fn read_many<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&dyn Read) -> Result<T, crate::core::Stop> + Send + 'static,
+        read: impl FnOnce(&NamespaceView<'_>) -> Result<T, crate::core::Stop> + Send + 'static,
     ) -> Result<T, Error> {
         self.log.read_barrier().await?;
         let (store, directories) = (self.log.store(), self.directories.clone());
         let page = tokio::task::spawn_blocking(move || {
             // A page shows one moment.
             let snapshot = store.snapshot();
-            read(&directories.beside(&*snapshot))
+            read(&NamespaceView::cached(&*snapshot, &directories))
         });
         page.await.map_err(|error| Error::internal(format!("a read was interrupted: {error}")))?.map_err(Error::from)
     }

@@ -7,6 +7,7 @@ use ozone_common::limits::PATH_PART_LENGTH_MAX;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, Om, reply};
+use crate::core::NamespaceView;
 use crate::core::command::Command;
 use crate::core::snapshots::{snapshot, snapshottable};
 use crate::log::Log;
@@ -56,7 +57,7 @@ impl<L: Log> Om<L> {
     pub(super) async fn info_snapshot(&self, request: om::InfoSnapshot) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket)?;
         self.log.read_barrier().await?;
-        Ok(reply(Op::Snapshot(snapshot::info(&*self.log.store(), &address, &request.name)?)))
+        Ok(reply(Op::Snapshot(snapshot::info(&NamespaceView::uncached(&*self.log.store()), &address, &request.name)?)))
     }
 
     pub(super) async fn list_snapshots(&self, request: om::ListSnapshots) -> Result<Bytes, Error> {

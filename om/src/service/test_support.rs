@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use crate::background::Wakers;
 use crate::blocks::scm_client::Scm;
 use crate::core::command::{Change, Command};
-use crate::core::{Core, Settings, execute};
+use crate::core::{Core, NamespaceView, Settings, execute};
 use crate::log::{Call, GroupState, Log};
 use crate::tables::TABLES;
 
@@ -61,8 +61,8 @@ impl LocalLog {
         inner.0 = Core::sequence_floor(&change).max(inner.0 + 1);
         let term = self.term.load(Ordering::SeqCst);
         let stamp = Stamp { now_ms: self.clock.now_ms(), term, sequence: inner.0, layout: FIRST_LAYOUT };
-        let effects =
-            execute(&self.settings, &*self.store, stamp, change).map_err(|error| crate::error::store(&error))?;
+        let effects = execute(&self.settings, &NamespaceView::uncached(&*self.store), stamp, change)
+            .map_err(|error| crate::error::store(&error))?;
         self.store.write(&effects.rows).map_err(|error| crate::error::store(&error))?;
         effects.hints.into_iter().for_each(|hint| self.wakers.wake(hint));
         if let Some(id) = id {

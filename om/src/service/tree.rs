@@ -5,6 +5,7 @@ use ozone_common::Error;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, Om, reply};
+use crate::core::NamespaceView;
 use crate::core::command::{Command, Rename, UpdateDirectory};
 use crate::core::directories::stat;
 use crate::log::Log;
@@ -69,14 +70,15 @@ impl<L: Log> Om<L> {
     pub(super) async fn get_status(&self, request: om::GetStatus) -> Result<Bytes, Error> {
         let (address, path) = (convert::address(request.bucket)?, convert::path(request.path)?);
         self.log.read_barrier().await?;
-        let info = stat::status(&self.directories.beside(&*self.log.store()), &address, path.as_ref())?;
+        let info =
+            stat::status(&NamespaceView::cached(&*self.log.store(), &self.directories), &address, path.as_ref())?;
         Ok(reply(Op::KeyFound(om::KeyFound { info: Some(info), ..om::KeyFound::default() })))
     }
 
     pub(super) async fn list_status(&self, request: om::ListStatus) -> Result<Bytes, Error> {
         let (address, path) = (convert::address(request.bucket)?, convert::path(request.path)?);
         let (after, limit) = (request.start_after, request.limit);
-        let list = move |view: &dyn ozone_kvstore::Read| stat::list(view, &address, path.as_ref(), &after, limit);
+        let list = move |view: &NamespaceView<'_>| stat::list(view, &address, path.as_ref(), &after, limit);
         Ok(reply(Op::Keys(self.read_many(list).await?)))
     }
 
@@ -84,7 +86,11 @@ impl<L: Log> Om<L> {
         let (address, path) = (convert::address(request.bucket)?, convert::path(request.path)?);
         self.log.read_barrier().await?;
         // The row and its counters are of one moment.
-        let summary = stat::summary(&self.directories.beside(&*self.log.store().snapshot()), &address, path.as_ref())?;
+        let summary = stat::summary(
+            &NamespaceView::cached(&*self.log.store().snapshot(), &self.directories),
+            &address,
+            path.as_ref(),
+        )?;
         Ok(reply(Op::ContentSummary(summary)))
     }
 }

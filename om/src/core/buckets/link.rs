@@ -89,7 +89,7 @@ mod tests {
         world.run(snapshot).unwrap();
         world.apply(0);
         for address in [&real, &link, &chain] {
-            let keys = list::keys(&world.store, address, &om::ListKeys::default()).unwrap().keys;
+            let keys = list::keys(&world.view(), address, &om::ListKeys::default()).unwrap().keys;
             assert_eq!(keys.len(), 1, "{address}");
             let info = read::info_bucket(&world.store, address, 0, 1).unwrap();
             assert_eq!((info.key_count, info.source.is_some()), (1, address != &real));

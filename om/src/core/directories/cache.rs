@@ -6,15 +6,12 @@
 //! Commands of a leader that was lost gave out numbers which the next one gives out again. So a cache belongs to the views of one kind: those of rows that all members have, or those of a
 //! leader in one term.
 
-use std::any::Any;
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use ozone_common::id::BucketId;
 use ozone_consensus::executor::Stamp;
-use ozone_kvstore::{Direction, Read, Result, Rows, Table};
 use parking_lot::Mutex;
 
 use super::path::{Directory, innermost};
@@ -44,11 +41,6 @@ impl std::fmt::Debug for Directories {
 }
 
 impl Directories {
-    /// A view with this cache beside it.
-    pub fn beside<'a>(&'a self, view: &'a dyn Read) -> Beside<'a> {
-        Beside { view, directories: self }
-    }
-
     pub(crate) fn gaps(&self) -> &Gaps {
         &self.1
     }
@@ -89,26 +81,5 @@ impl Directories {
             (0..ENTRIES_MAX / 8).for_each(|_| drop(directories.pop_first()));
         }
         directories.insert(key::key(bucket, &directory.name), (changed, directory));
-    }
-}
-
-/// See [`Directories::beside`].
-pub struct Beside<'a> {
-    view: &'a dyn Read,
-    directories: &'a Directories,
-}
-
-impl Read for Beside<'_> {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
-        self.view.get(table, key)
-    }
-    fn multi_get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>> {
-        self.view.multi_get(table, keys)
-    }
-    fn scan(&self, table: Table, start: Bound<&[u8]>, end: Bound<&[u8]>, direction: Direction) -> Result<Rows<'_>> {
-        self.view.scan(table, start, end, direction)
-    }
-    fn beside(&self) -> Option<&(dyn Any + Send + Sync)> {
-        Some(self.directories)
     }
 }

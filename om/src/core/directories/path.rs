@@ -11,14 +11,12 @@ use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::limits::PATH_PART_LENGTH_MAX;
 use ozone_common::name::KeyName;
 use ozone_common::{Error, ErrorCode};
-use ozone_kvstore::Read;
 
-use super::cache::Directories;
-use crate::core::Stop;
 use crate::core::identity::acl;
 use crate::core::snapshots::history::{Moment, row_at};
 use crate::core::snapshots::snapshot::check_name;
 use crate::core::transaction::Tx;
+use crate::core::{NamespaceView, Stop};
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key::{self, KeyRow};
 
@@ -102,13 +100,13 @@ pub(crate) fn innermost(above: &[Arc<Directory>]) -> DirectoryId {
 
 /// The directories of a path, as far as they are, or were, there.
 pub(crate) fn descend(
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     bucket: &BucketRow,
     parts: &[&[u8]],
     moment: Moment,
 ) -> Result<Vec<Arc<Directory>>, Stop> {
     let (id, changed) = (BucketId(bucket.id), bucket.directories_changed);
-    let known = view.beside().and_then(|beside| beside.downcast_ref::<Directories>()).filter(|_| moment.is_none());
+    let known = view.cache().filter(|_| moment.is_none());
     let mut above = known.map_or_else(Vec::new, |known| known.follow(id, parts, changed));
     for part in parts.iter().skip(above.len()) {
         let name = child(innermost(&above), part, true);
@@ -127,7 +125,7 @@ pub(crate) fn descend(
 /// # Errors
 /// `DirectoryNotFound`; `NotADirectory` where a file is in the way; `InvalidPath`.
 pub(crate) fn require_directory(
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     bucket: &BucketRow,
     path: &KeyName,
 ) -> Result<Vec<Arc<Directory>>, Stop> {
@@ -147,7 +145,12 @@ pub(crate) fn require_directory(
 ///
 /// # Errors
 /// `InvalidPath` where it can be none of the bucket's.
-pub(crate) fn find(view: &dyn Read, bucket: &BucketRow, key: &[u8], moment: Moment) -> Result<Option<Entry>, Stop> {
+pub(crate) fn find(
+    view: &NamespaceView<'_>,
+    bucket: &BucketRow,
+    key: &[u8],
+    moment: Moment,
+) -> Result<Option<Entry>, Stop> {
     let id = BucketId(bucket.id);
     let place = match bucket.layout() {
         Layout::ObjectStore => Place { name: key.to_vec(), above: Vec::new() },
@@ -165,7 +168,7 @@ pub(crate) fn find(view: &dyn Read, bucket: &BucketRow, key: &[u8], moment: Mome
 
 /// [`find`] as S3 sees it: no implicit directories.
 pub(crate) fn find_object(
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     bucket: &BucketRow,
     key: &[u8],
     moment: Moment,

@@ -104,7 +104,7 @@ fn a_quota_moves_and_ends_with_its_directory() {
     done(world, delete(at(), b"d/a"));
     done(world, rename("d", "up/d"));
     for (path, quotas) in [("up/d", (2, 9)), ("up", (0, 0))] {
-        let summary = stat::summary(&world.store, &at(), Some(&name(path.as_bytes()))).unwrap();
+        let summary = stat::summary(&world.view(), &at(), Some(&name(path.as_bytes()))).unwrap();
         assert_eq!((summary.quota_names, summary.quota_bytes), quotas);
     }
     done(world, remove("up/d", false));
@@ -136,7 +136,7 @@ fn text(bytes: &[u8]) -> String {
 
 fn cat(world: &World, path: &str) -> Result<String, ErrorCode> {
     let key = name(path.as_bytes());
-    let found = read::find_key(&world.store, &at(), &key, read::Wanted::default());
+    let found = read::find_key(&world.view(), &at(), &key, read::Wanted::default());
     let found = found.map_err(|stop| Error::from(stop).code)?;
     Ok(text(&read::describe_key(&world.store, &key, &found, true).unwrap().inline.unwrap()))
 }
@@ -171,14 +171,14 @@ fn a_snapshot_shows_its_directory_alone_wherever_that_goes() {
         refused(world, command, ErrorCode::InvalidPath);
     }
     let ls = |path: &str, after: &str| {
-        names(stat::list(&world.store, &at(), Some(&name(path.as_bytes())), after.as_bytes(), 0).unwrap())
+        names(stat::list(&world.view(), &at(), Some(&name(path.as_bytes())), after.as_bytes(), 0).unwrap())
     };
     assert_eq!(ls("n/.snapshot", ""), ["s1/", "s2/"]);
     assert_eq!(ls("n/.snapshot", "s1/"), ["s2/"]);
     assert_eq!(ls("n/.snapshot/s1", ""), ["a", "e/"]);
     let keys = |prefix: &'static str, after: &'static str| {
         let request = om::ListKeys { prefix: prefix.into(), start_after: after.into(), ..Default::default() };
-        names(list::keys(&world.store, &at(), &request).unwrap())
+        names(list::keys(&world.view(), &at(), &request).unwrap())
     };
     assert_eq!(keys("n/.snapshot/s1/", "n/.snapshot/s1/"), ["n/.snapshot/s1/a", "n/.snapshot/s1/e/b"]);
     assert!(keys("n/.snapshot/s1", "").is_empty());
@@ -207,7 +207,7 @@ fn nothing_deletes_a_directory_that_has_snapshots() {
     assert_eq!(cat(world, "other/b"), Err(ErrorCode::KeyNotFound));
     assert_eq!(cat(world, "up/d/.snapshot/s1/a").unwrap(), "up/d/a");
     let counts = |world: &World| -> Vec<u32> {
-        let page = snapshottable::list(&world.store, &at(), DirectoryId::ROOT).unwrap();
+        let page = snapshottable::list(&world.view(), &at(), DirectoryId::ROOT).unwrap();
         page.directories.iter().map(|directory| directory.snapshots).collect()
     };
     assert_eq!(counts(world), [0, 1]);
@@ -233,7 +233,7 @@ fn a_comparison_ends_at_the_directory() {
         done(world, command);
     }
     let request = om::DiffSnapshots { from: "n/s1".into(), ..Default::default() };
-    let entries = snapshot::diff(&world.store, &at(), &request).unwrap().entries;
+    let entries = snapshot::diff(&world.view(), &at(), &request).unwrap().entries;
     let tell = |entry: &om::DiffEntry| format!("{:?} {}>{}", entry.kind(), text(&entry.path), text(&entry.target));
     assert_eq!(
         entries.iter().map(tell).collect::<Vec<_>>(),
@@ -257,7 +257,7 @@ fn a_snapshot_is_no_way_round_the_lists_of_rights() {
     done(world, take("d/s1"));
     for rest in ["", "/s1", "/s1/open", "/s1/private", "/s1/secret/f"] {
         let object = Object::Key(at(), name(format!("d/.snapshot{rest}").as_bytes()), None);
-        let outcome = acl::require(&world.store, &user("bob"), &Need { object, right: Right::Read });
+        let outcome = acl::require(&world.view(), &user("bob"), &Need { object, right: Right::Read });
         assert_eq!(outcome.is_ok(), rest == "/s1/open", "{rest}");
     }
 }
@@ -280,12 +280,12 @@ fn the_trash_is_no_way_round_the_list_of_a_prefix() {
     for path in ["secret/a", "secret", "d"] {
         done(world, by("carol", remove(path, true)));
     }
-    let mut files = names(list::keys(&world.store, &at(), &om::ListKeys::default()).unwrap());
+    let mut files = names(list::keys(&world.view(), &at(), &om::ListKeys::default()).unwrap());
     files.retain(|path| !path.ends_with('/'));
     assert_eq!(files.len(), 3);
     for path in files {
         let need = Need { object: Object::Key(at(), name(path.as_bytes()), None), right: Right::Read };
-        let may = ["alice", "bob", "carol"].map(|who| acl::require(&world.store, &user(who), &need).is_ok());
+        let may = ["alice", "bob", "carol"].map(|who| acl::require(&world.view(), &user(who), &need).is_ok());
         assert_eq!(may, [true, false, !path.ends_with("/c")], "{path}");
     }
 }
@@ -293,7 +293,7 @@ fn the_trash_is_no_way_round_the_list_of_a_prefix() {
 /// The files below a prefix, named from there on, with what they hold.
 fn contents(world: &World, prefix: &str) -> Vec<(String, String)> {
     let request = om::ListKeys { prefix: prefix.to_owned().into(), ..Default::default() };
-    let paths = names(list::keys(&world.store, &at(), &request).unwrap());
+    let paths = names(list::keys(&world.view(), &at(), &request).unwrap());
     let files = paths.iter().filter(|path| !path.ends_with('/'));
     files.map(|path| (path[prefix.len()..].to_owned(), cat(world, path).unwrap())).collect()
 }

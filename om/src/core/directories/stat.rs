@@ -6,12 +6,10 @@ use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::name::KeyName;
 use ozone_common::{Error, ErrorCode};
-use ozone_kvstore::Read;
 use ozone_proto::om::v1 as om;
 
 use super::path::child;
 use super::tree::{find_either, require_directories};
-use crate::core::Stop;
 use crate::core::command::Address;
 use crate::core::keys::condition::no_key;
 use crate::core::queries::list::page_limit;
@@ -20,6 +18,7 @@ use crate::core::snapshots::history::{Moment, entries};
 use crate::core::snapshots::snapshot;
 use crate::core::snapshots::snapshottable::Snapshottable;
 use crate::core::transaction::find_bucket;
+use crate::core::{NamespaceView, Stop};
 use crate::tables::bucket::BucketRow;
 use crate::tables::key::KeyRow;
 use crate::tables::usage::{self, UsageRow};
@@ -33,7 +32,11 @@ enum Seen {
 }
 
 /// An entry by its path; no path: the bucket's own directory.
-fn entry(view: &dyn Read, address: &Address, path: Option<&KeyName>) -> Result<(BucketRow, KeyRow, Seen), Stop> {
+fn entry(
+    view: &NamespaceView<'_>,
+    address: &Address,
+    path: Option<&KeyName>,
+) -> Result<(BucketRow, KeyRow, Seen), Stop> {
     let bucket = find_bucket(view, address)?;
     let whole = path.map_or(&[][..], KeyName::as_bytes);
     if let Some(of) = Snapshottable::of_folder(view, &bucket, whole)? {
@@ -53,7 +56,7 @@ fn is_directory(row: &KeyRow) -> bool {
 }
 
 /// A file or a directory. Its name is the last part of its path.
-pub(crate) fn status(view: &dyn Read, address: &Address, path: Option<&KeyName>) -> Result<om::KeyInfo, Stop> {
+pub(crate) fn status(view: &NamespaceView<'_>, address: &Address, path: Option<&KeyName>) -> Result<om::KeyInfo, Stop> {
     let (bucket, row, _) = entry(view, address, path)?;
     let name = path.map_or_else(Bytes::new, |path| {
         let whole = path.to_shared();
@@ -66,7 +69,7 @@ pub(crate) fn status(view: &dyn Read, address: &Address, path: Option<&KeyName>)
 
 /// A page of what is directly in a directory. Names of directories end in `/`; each may stand in `after`.
 pub(crate) fn list(
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     address: &Address,
     path: Option<&KeyName>,
     after: &[u8],
@@ -99,7 +102,7 @@ pub(crate) fn list(
 
 /// A page of a `.snapshot`: each snapshot as a directory, modified when it was made.
 fn list_snapshots(
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     bucket: &BucketRow,
     of: &Snapshottable,
     after: &[u8],
@@ -116,7 +119,11 @@ fn list_snapshots(
 }
 
 /// What an entry and all below it add up to, from counters.
-pub(crate) fn summary(view: &dyn Read, address: &Address, path: Option<&KeyName>) -> Result<om::ContentSummary, Stop> {
+pub(crate) fn summary(
+    view: &NamespaceView<'_>,
+    address: &Address,
+    path: Option<&KeyName>,
+) -> Result<om::ContentSummary, Stop> {
     let (bucket, row, seen) = entry(view, address, path)?;
     if !matches!(seen, Seen::At(None)) {
         return Err(Error::new(ErrorCode::NotSupported, "directories of a snapshot are not added up").into());

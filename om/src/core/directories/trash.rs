@@ -18,10 +18,10 @@ use ozone_kvstore::{Direction, Read};
 use super::path::Entry;
 use super::stat;
 use super::tree::find_either;
-use crate::core::Stop;
 use crate::core::command::{Address, Command, Rename};
 use crate::core::maintenance::time_repair::SLACK_MS;
 use crate::core::transaction::Tx;
+use crate::core::{NamespaceView, Stop};
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::decode;
 
@@ -87,7 +87,12 @@ pub(crate) fn take(tx: &mut Tx<'_>, bucket: &BucketRow, path: &KeyName, source: 
 }
 
 /// What empties the trash at `time`, where things are to stay there for at least `interval_ms`: at most `limit` commands.
-pub(crate) fn plan(view: &dyn Read, time: GroupTime, interval_ms: u64, limit: usize) -> Result<Vec<Command>, Stop> {
+pub(crate) fn plan(
+    view: &NamespaceView<'_>,
+    time: GroupTime,
+    interval_ms: u64,
+    limit: usize,
+) -> Result<Vec<Command>, Stop> {
     let mut commands = Vec::new();
     for entry in view.scan(bucket::TABLE, Bound::Unbounded, Bound::Unbounded, Direction::Forward)? {
         let (row_key, value) = entry?;
@@ -109,7 +114,7 @@ pub(crate) fn plan(view: &dyn Read, time: GroupTime, interval_ms: u64, limit: us
 }
 
 fn empty(
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     address: &Address,
     trash: &KeyName,
     (GroupTime { now_ms, expiry_ms, .. }, interval_ms): (GroupTime, u64),
@@ -148,7 +153,7 @@ fn empty(
 }
 
 /// Directories in one, without the slashes behind their names, with when they were made.
-fn directories(view: &dyn Read, address: &Address, path: &KeyName) -> Result<Vec<(Vec<u8>, u64)>, Stop> {
+fn directories(view: &NamespaceView<'_>, address: &Address, path: &KeyName) -> Result<Vec<(Vec<u8>, u64)>, Stop> {
     let (mut found, mut after) = (Vec::new(), bytes::Bytes::new());
     loop {
         let page = stat::list(view, address, Some(path), &after, 0)?;
@@ -204,7 +209,7 @@ mod tests {
         let put = |path: &str| Command::CommitKey(put(at.clone(), path.as_bytes(), "o", path.to_owned()));
         let files = |world: &mut World| -> Vec<String> {
             world.apply(0);
-            let page = list::keys(&world.store, &at, &om::ListKeys::default()).unwrap();
+            let page = list::keys(&world.view(), &at, &om::ListKeys::default()).unwrap();
             let names = page.keys.iter().map(|info| String::from_utf8(info.key.to_vec()).unwrap());
             names.filter(|name| !name.ends_with('/')).collect()
         };
@@ -230,7 +235,7 @@ mod tests {
 
         let empty = |world: &mut World| {
             world.apply(0);
-            let commands = plan(&world.store, GroupTime::at(world.now_ms), INTERVAL_MS, 10).unwrap();
+            let commands = plan(&world.view(), GroupTime::at(world.now_ms), INTERVAL_MS, 10).unwrap();
             let count = commands.len();
             commands.into_iter().for_each(|command| drop(world.run(command).unwrap()));
             count
@@ -242,7 +247,7 @@ mod tests {
         assert!(files(&mut world)[0].starts_with(".Trash/anonymous/261217133045/"));
         assert_eq!(empty(&mut world), 0);
         let unconfirmed = GroupTime { expiry_ms: world.now_ms, ..GroupTime::at(world.now_ms + 9 * INTERVAL_MS) };
-        assert!(plan(&world.store, unconfirmed, INTERVAL_MS, 10).unwrap().is_empty());
+        assert!(plan(&world.view(), unconfirmed, INTERVAL_MS, 10).unwrap().is_empty());
         // The clock that named the checkpoint is corrected.
         world.now_ms -= 9 * INTERVAL_MS;
         assert_eq!(empty(&mut world), 1);

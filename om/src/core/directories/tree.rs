@@ -5,7 +5,7 @@ use std::ops::Bound;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::name::KeyName;
 use ozone_common::{Error, ErrorCode};
-use ozone_kvstore::Direction;
+use ozone_kvstore::{Direction, Read};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::path::{Entry, Path, Place, child, descend, find, innermost, require_directory};
@@ -17,7 +17,7 @@ use crate::core::snapshots::history::{Leaving, Moment, row_at};
 use crate::core::snapshots::snapshot::{check_changeable, check_name};
 use crate::core::transaction::{Emptied, Tx, empty};
 use crate::core::versions::version;
-use crate::core::{Hint, Stop};
+use crate::core::{Hint, NamespaceView, Stop};
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
 use crate::tables::deleted::{self, DeletedDirectoryRow};
 use crate::tables::key::{self, AttributesRow, KeyRow};
@@ -27,7 +27,7 @@ use crate::tables::{decode, encode, usage};
 
 /// An entry by its path, whether it is a file or a directory.
 pub(crate) fn find_either(
-    view: &dyn ozone_kvstore::Read,
+    view: &NamespaceView<'_>,
     bucket: &BucketRow,
     path: &[u8],
     moment: Moment,

@@ -14,7 +14,7 @@ use crate::core::command::*;
 use crate::core::queries::list;
 use crate::core::queries::list_test::model_page;
 use crate::core::test_support::{Lives, World, address, bucket, directory, name, put, seeds};
-use crate::core::{Directories, find_bucket, invariants};
+use crate::core::{Directories, NamespaceView, find_bucket, invariants};
 use crate::tables::{deleted, past, snapshot, usage};
 
 type Path = Vec<u8>;
@@ -462,7 +462,7 @@ impl Test {
     }
 
     /// Who may do what, now or in a snapshot.
-    fn check_lists(&self, store: &dyn ozone_kvstore::Read, way: &Address, folder: &[u8], model: &Model) {
+    fn check_lists(&self, store: &NamespaceView<'_>, way: &Address, folder: &[u8], model: &Model) {
         for (path, id) in &model.ids {
             let object = Object::Key(way.clone(), name(&[folder, path].concat()), None);
             let told = crate::core::identity::acl::get(store, &object).unwrap().entries;
@@ -472,7 +472,7 @@ impl Test {
 
     fn check(&mut self) {
         self.world.apply(0);
-        let store = &self.known.beside(&self.world.store);
+        let store = &NamespaceView::cached(&self.world.store, &self.known);
         assert_eq!(invariants::check(store).unwrap(), Vec::<String>::new());
         let address = self.way();
         self.check_lists(store, &address, b"", &self.model);
@@ -576,10 +576,10 @@ fn what_moved_deep_is_found_there() {
     let rename = |from: &[u8], to: &[u8]| Command::Rename(Rename::plain(address.clone(), name(from), name(to), false));
     test.world.run(rename(from, &to)).unwrap();
     test.world.apply(0);
-    let listed = list::keys(&test.world.store, &address, &om::ListKeys::default()).unwrap().keys;
+    let listed = list::keys(&test.world.view(), &address, &om::ListKeys::default()).unwrap().keys;
     let path = listed.into_iter().find(|info| info.length == 5).unwrap().key;
     assert!(path.len() > ozone_common::limits::KEY_LENGTH_MAX);
-    assert_eq!(stat::summary(&test.world.store, &address, Some(&name(&path))).unwrap().length, 5);
+    assert_eq!(stat::summary(&test.world.view(), &address, Some(&name(&path))).unwrap().length, 5);
     let commit = Command::CommitKey(put(address.clone(), &path, "o", "bytes"));
     assert_eq!(test.world.run(commit).err(), Some(ErrorCode::InvalidKeyName), "a new one may not be so long");
     test.world.run(rename(&path, b"short")).unwrap();
@@ -601,7 +601,7 @@ fn a_directory_that_never_came_about_is_not_remembered() {
         test.world.run(Command::CommitKey(put(address.clone(), b"d/z", "o", "bytes"))).unwrap();
         test.world.apply(0);
         assert_eq!(invariants::check(&test.world.store).unwrap(), Vec::<String>::new());
-        let listed = list::keys(&test.world.store, &address, &om::ListKeys::default()).unwrap().keys;
+        let listed = list::keys(&test.world.view(), &address, &om::ListKeys::default()).unwrap().keys;
         assert_eq!(listed.iter().map(|info| &info.key[..]).collect::<Vec<_>>(), [b"d/z"]);
     }
 }
@@ -627,7 +627,7 @@ fn random_trees_equal_the_model() {
         }
         // In the end everything goes, and the bucket with it while the rest is freed behind it.
         let address = address(&test.at);
-        for path in stat::list(&test.world.store, &address, None, b"", 0).unwrap().keys {
+        for path in stat::list(&test.world.view(), &address, None, b"", 0).unwrap().keys {
             let path = name(path.key.strip_suffix(b"/").unwrap_or(&path.key));
             test.expect(
                 "delete path",

@@ -127,7 +127,7 @@ mod tests {
             .unwrap();
 
         world.apply(0);
-        let status = |path: &str| stat::status(&world.store, &at, Some(&name(path.as_bytes()))).unwrap();
+        let status = |path: &str| stat::status(&world.view(), &at, Some(&name(path.as_bytes()))).unwrap();
         let (then, now) = (status(".snapshot/then/d/f"), status("d/f"));
         assert_eq!((then.owner.as_str(), now.owner.as_str(), now.modified_ms, now.length), ("o", "alice", 5, 5));
         let (then, now) = (then.attributes.unwrap(), now.attributes.unwrap());
@@ -171,7 +171,7 @@ mod tests {
         };
         world.run(Command::SetAttributes(set)).unwrap();
         world.apply(0);
-        let listed = stat::list(&world.store, &at, None, b"", 10).unwrap().keys.remove(0);
+        let listed = stat::list(&world.view(), &at, None, b"", 10).unwrap().keys.remove(0);
         assert_eq!(listed.attributes.unwrap().extended, [(POSIX_ACL.to_owned(), Bytes::new())].into());
     }
 }

@@ -17,7 +17,6 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Direction, Read};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
-use crate::core::Stop;
 use crate::core::command::{Address, Data, Need, Object, OpenFile, OpenMode, SyncFile};
 use crate::core::directories::path::{Entry, find, require_directory};
 use crate::core::directories::tree::find_either;
@@ -29,6 +28,7 @@ use crate::core::queries::read::key_info;
 use crate::core::snapshots::history::directory_path;
 use crate::core::transaction::{Tx, empty};
 use crate::core::versions::version;
+use crate::core::{NamespaceView, Stop};
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::open::{self, HolderRow, OpenRow};
@@ -115,7 +115,7 @@ fn describe(view: &dyn Read, bucket: &BucketRow, path: &KeyName, row: &KeyRow) -
 ///
 /// # Errors
 /// `LeaseEnded`; `KeyNotFound` where a directory above it was deleted.
-fn opened(view: &dyn Read, bucket: &BucketRow, lease: u64) -> Result<(OpenRow, KeyName, Entry), Stop> {
+fn opened(view: &NamespaceView<'_>, bucket: &BucketRow, lease: u64) -> Result<(OpenRow, KeyName, Entry), Stop> {
     let id = BucketId(bucket.id);
     let ended =
         || Error::new(ErrorCode::LeaseEnded, format!("lease {lease} has ended: the file was closed or replaced"));

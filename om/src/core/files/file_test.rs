@@ -15,7 +15,7 @@ use crate::core::command::*;
 use crate::core::directories::stat;
 use crate::core::queries::read;
 use crate::core::test_support::{Lives, SETTINGS, World, address, bucket, client, name, put, seeds};
-use crate::core::{find_bucket, invariants};
+use crate::core::{NamespaceView, find_bucket, invariants};
 use crate::tables::grant::GrantRange;
 
 const HARD_LIMIT_MS: u64 = 200_000;
@@ -356,7 +356,7 @@ impl Test {
     fn check_files(&self, folder: &str, files: &BTreeMap<String, File>) {
         for path in PATHS {
             let key = name(format!("{folder}{path}").as_bytes());
-            let found = read::find_key(&self.world.store, &self.address, &key, read::Wanted::default());
+            let found = read::find_key(&self.world.view(), &self.address, &key, read::Wanted::default());
             let Some(file) = files.get(path) else {
                 assert!(found.is_err(), "{key} should not be there");
                 continue;
@@ -503,7 +503,7 @@ fn close_a(test: &mut Test, lease: u64, offset: u64) -> om::KeyInfo {
 
 fn status_of_a(test: &Test) -> om::KeyInfo {
     let view = View::new(&test.world.store, &test.world.overlay);
-    stat::status(&view, &test.address, Some(&name(b"a"))).unwrap()
+    stat::status(&NamespaceView::uncached(&view), &test.address, Some(&name(b"a"))).unwrap()
 }
 
 #[test]

@@ -21,7 +21,6 @@ use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::tenant;
-use crate::core::Stop;
 use crate::core::buckets::link;
 use crate::core::command::{Address, Caller, VersionId};
 use crate::core::directories::path::Directory;
@@ -31,6 +30,7 @@ use crate::core::snapshots::snapshot;
 use crate::core::snapshots::snapshottable::Snapshottable;
 use crate::core::transaction::{Tx, find_bucket, find_own_bucket, no_volume};
 use crate::core::versions::version;
+use crate::core::{NamespaceView, Stop};
 use crate::tables::acl::{self, AclRow, PrefixRow};
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::encode;
@@ -106,7 +106,7 @@ fn denied(by: &Caller, right: Right, on: &Object) -> Stop {
 ///
 /// # Errors
 /// `PermissionDenied`, which names the right that is missing and on what.
-pub(crate) fn require(view: &dyn Read, by: &Caller, need: &Need) -> Result<(), Stop> {
+pub(crate) fn require(view: &NamespaceView<'_>, by: &Caller, need: &Need) -> Result<(), Stop> {
     if by.admin {
         return Ok(());
     }
@@ -213,7 +213,7 @@ fn owner_of<'a>(row: &'a KeyRow, bucket: &'a BucketRow) -> &'a str {
 
 /// The key or directory, or the version, as it is shown to those who ask for it.
 fn find(
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     bucket: &BucketRow,
     key: &KeyName,
     version: Option<VersionId>,
@@ -239,7 +239,7 @@ fn find(
 
 /// Whether the longest prefix that has a list gives a right, of a key as it is called without `.snapshot/NAME/`. A directory is below the prefix of its own name.
 fn prefixes_give(
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     by: &Caller,
     bucket: &BucketRow,
     key: &KeyName,
@@ -314,7 +314,7 @@ pub(crate) fn of_new_directory(bucket: &BucketRow, above: &[Arc<Directory>]) -> 
 
 /// The list of a key that is made: from its prefix, its directory or its bucket.
 pub(crate) fn of_new_key(
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     bucket: &BucketRow,
     above: &[Arc<Directory>],
     name: &[u8],
@@ -379,7 +379,7 @@ fn no_prefix(object: &Object) -> Stop {
 }
 
 /// The list of an object.
-pub(crate) fn get(view: &dyn Read, object: &Object) -> Result<om::Acl, Stop> {
+pub(crate) fn get(view: &NamespaceView<'_>, object: &Object) -> Result<om::Acl, Stop> {
     match object {
         Object::Volume(name) => {
             let row = volume::get(view, name.as_str())?.ok_or_else(|| no_volume(name.as_str()))?;

@@ -92,7 +92,7 @@ fn make(world: &mut World, key: &[u8], owner: &str) {
 
 fn may(world: &mut World, by: &Caller, op: &Op) -> bool {
     world.apply(0);
-    let allowed = needs(op).unwrap().iter().try_for_each(|need| require(&world.store, by, need));
+    let allowed = needs(op).unwrap().iter().try_for_each(|need| require(&world.view(), by, need));
     match allowed {
         Ok(()) => true,
         Err(crate::core::Stop::Refused(error)) => {
@@ -177,7 +177,7 @@ fn whom_the_rules_of_s3_let_through_needs_the_volumes_right_alone() {
 
 fn entries(world: &mut World, object: &Object) -> Vec<String> {
     world.apply(0);
-    get(&world.store, object).unwrap().entries
+    get(&world.view(), object).unwrap().entries
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn to_s3_an_object_is_its_last_writers() {
     let owner = |world: &mut World| {
         world.apply(0);
         let bucket = find_bucket(&world.store, &address(&at())).unwrap().id;
-        key::get(&world.store, BucketId(bucket), b"k").unwrap().unwrap().owner
+        key::get(&world.view(), BucketId(bucket), b"k").unwrap().unwrap().owner
     };
     make(&mut world, b"k", "bob");
     assert_eq!(owner(&mut world), "bob");
@@ -285,7 +285,7 @@ fn detours_are_judged_like_the_straight_way() {
     world.apply(0);
     let may = |user: &str, address: &Address, key: &[u8], right| {
         let need = Need { object: Object::Key(address.clone(), name(key), None), right };
-        require(&world.store, &by(user), &need).is_ok()
+        require(&world.view(), &by(user), &need).is_ok()
     };
     for (user, address, key, right, allowed) in [
         ("mallory", &at("own", "link"), &b"open/f"[..], Right::Read, false),

@@ -9,6 +9,7 @@ use ozone_common::limits::{OBJECT_LENGTH_MAX, PART_LENGTH_MIN, PART_NUMBER_MAX, 
 use ozone_common::name::KeyName;
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
+use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, CompletedPart, om_response::Op};
 
 use super::checksum;

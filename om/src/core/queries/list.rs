@@ -15,12 +15,12 @@ use ozone_proto::om::v1 as om;
 
 use super::read::{brief_key_info, bucket_info, inline_max, key_info, part_info, volume_info};
 use super::walk::Walk;
-use crate::core::Stop;
 use crate::core::buckets::quota;
 use crate::core::command::Address;
 use crate::core::multipart::upload::no_upload;
 use crate::core::snapshots::snapshot;
 use crate::core::transaction::{find_bucket, no_volume};
+use crate::core::{NamespaceView, Stop};
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::key::unpack_meta;
 use crate::tables::part::{self, PartRow};
@@ -139,7 +139,7 @@ impl Scan<'_> {
 }
 
 /// A page of keys. Implicit directories are not listed; they hold something that is.
-pub(crate) fn keys(view: &dyn Read, address: &Address, request: &om::ListKeys) -> Result<om::KeyList, Stop> {
+pub(crate) fn keys(view: &NamespaceView<'_>, address: &Address, request: &om::ListKeys) -> Result<om::KeyList, Stop> {
     let bucket = find_bucket(view, address)?;
     let om::ListKeys { prefix, delimiter, start_after, .. } = request;
     let limit = page_limit(request.limit);

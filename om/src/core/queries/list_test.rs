@@ -7,6 +7,7 @@ use ozone_proto::om::v1 as om;
 use proptest::prelude::*;
 
 use super::list;
+use crate::core::NamespaceView;
 use crate::core::command::*;
 use crate::core::test_support::{World, address, bucket, name, put};
 
@@ -68,7 +69,7 @@ proptest! {
                 prefix: prefix.clone().into(), delimiter: delimiter.clone().into(), start_after: start.clone().into(),
                 limit: limit as u32, bucket: None, brief: false,
             };
-            let page = list::keys(&view, &address(&at), &request).unwrap();
+            let page = list::keys(&NamespaceView::uncached(&view), &address(&at), &request).unwrap();
             let mut got: Vec<(bool, Vec<u8>)> = page.keys.iter().map(|info| (false, info.key.to_vec()))
                 .chain(page.common_prefixes.iter().map(|common| (true, common.to_vec()))).collect();
             got.sort_by(|a, b| a.1.cmp(&b.1));

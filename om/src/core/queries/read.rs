@@ -11,7 +11,6 @@ use ozone_kvstore::Read;
 use ozone_proto::common::v1 as common;
 use ozone_proto::om::v1 as om;
 
-use crate::core::Stop;
 use crate::core::buckets::quota;
 use crate::core::command::Address;
 use crate::core::directories::path::find_object;
@@ -19,6 +18,7 @@ use crate::core::keys::condition::no_key;
 use crate::core::snapshots::snapshot;
 use crate::core::transaction::{find_bucket, find_own_bucket, no_volume};
 use crate::core::versions::version;
+use crate::core::{NamespaceView, Stop};
 use crate::tables::bucket::{BucketLockRow, BucketRow, Layout, Versioning};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::part::{self, PartRow};
@@ -177,7 +177,12 @@ impl KeyAt {
 ///
 /// # Errors
 /// `BucketNotFound`, `VolumeNotFound`, `KeyNotFound`, `VersionNotFound`; `KeyChanged` where its content is another.
-pub(crate) fn find_key(view: &dyn Read, address: &Address, name: &KeyName, wanted: Wanted) -> Result<KeyAt, Stop> {
+pub(crate) fn find_key(
+    view: &NamespaceView<'_>,
+    address: &Address,
+    name: &KeyName,
+    wanted: Wanted,
+) -> Result<KeyAt, Stop> {
     let bucket = find_bucket(view, address)?;
     let mut is_past = false;
     let found = match wanted.version {
@@ -265,7 +270,7 @@ pub(crate) fn describe_key(view: &dyn Read, name: &KeyName, at: &KeyAt, want_dat
 ///
 /// # Errors
 /// `BucketNotFound`, `VolumeNotFound`.
-pub(crate) fn stat_keys(view: &dyn Read, address: &Address, names: &[KeyName]) -> Result<om::KeyStats, Stop> {
+pub(crate) fn stat_keys(view: &NamespaceView<'_>, address: &Address, names: &[KeyName]) -> Result<om::KeyStats, Stop> {
     let bucket = find_bucket(view, address)?;
     if bucket.layout() == Layout::FileSystemOptimized {
         let stat = |name: &KeyName| {

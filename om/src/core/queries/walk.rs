@@ -4,11 +4,10 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
-use ozone_kvstore::Read;
 
-use crate::core::Stop;
 use crate::core::directories::path::child;
 use crate::core::snapshots::history::{Entries, Moment, entries, row_at};
+use crate::core::{NamespaceView, Stop};
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key::KeyRow;
 
@@ -24,7 +23,7 @@ struct Level<'a> {
 
 /// See the module. A directory comes right before what is in it.
 pub(crate) struct Walk<'a> {
-    view: &'a dyn Read,
+    view: &'a NamespaceView<'a>,
     bucket: BucketId,
     /// Names are paths.
     is_tree: bool,
@@ -36,7 +35,12 @@ pub(crate) struct Walk<'a> {
 
 impl<'a> Walk<'a> {
     /// Begins with the first entry whose path is at, or after, that of `from`.
-    pub fn from(view: &'a dyn Read, bucket: &BucketRow, from: Bound<&[u8]>, moment: Moment) -> Result<Self, Stop> {
+    pub fn from(
+        view: &'a NamespaceView<'a>,
+        bucket: &BucketRow,
+        from: Bound<&[u8]>,
+        moment: Moment,
+    ) -> Result<Self, Stop> {
         let (id, is_tree) = (BucketId(bucket.id), bucket.layout() == Layout::FileSystemOptimized);
         let mut walk = Self { view, bucket: id, is_tree, moment, levels: Vec::new(), within: Vec::new() };
         if !is_tree {

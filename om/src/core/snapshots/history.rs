@@ -11,8 +11,8 @@ use ozone_kvstore::Read;
 
 use super::scan::SnapshotScan;
 use super::skip_pointer;
-use crate::core::Stop;
 use crate::core::transaction::Tx;
+use crate::core::{NamespaceView, Stop};
 use crate::tables::bucket;
 use crate::tables::key::{self, KeyRow};
 use crate::tables::past::{self, DirectoryRow, PastRow};
@@ -44,7 +44,7 @@ pub(crate) fn row_at(view: &dyn Read, bucket: BucketId, name: &[u8], moment: Mom
 
 /// Rows whose names begin with `prefix`, from a name on, as they were at a moment.
 pub(crate) fn entries<'a>(
-    view: &'a dyn Read,
+    view: &'a NamespaceView<'a>,
     bucket: BucketId,
     prefix: &[u8],
     from: Bound<&[u8]>,

@@ -7,10 +7,10 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use ozone_common::id::BucketId;
-use ozone_kvstore::{Read, Row, Rows, prefix_end};
+use ozone_kvstore::{Row, Rows, prefix_end};
 
 use super::gap_cache::{End, Gaps};
-use crate::core::{Directories, Stop};
+use crate::core::{Directories, NamespaceView, Stop};
 use crate::tables::decode;
 use crate::tables::key::{self, KeyRow};
 use crate::tables::past::{self, PastRow};
@@ -64,7 +64,7 @@ impl<'a> Cursor<'a> {
 
 /// The names and rows of a snapshot that begin with a prefix, in order.
 pub(super) struct SnapshotScan<'a> {
-    view: &'a dyn Read,
+    view: &'a NamespaceView<'a>,
     gaps: Option<&'a Gaps>,
     bucket: BucketId,
     snapshot: u64,
@@ -82,7 +82,7 @@ fn successor(name: &[u8]) -> Bytes {
 
 impl<'a> SnapshotScan<'a> {
     pub(crate) fn new(
-        view: &'a dyn Read,
+        view: &'a NamespaceView<'a>,
         bucket: BucketId,
         prefix: &[u8],
         from: Bound<&[u8]>,
@@ -97,7 +97,7 @@ impl<'a> SnapshotScan<'a> {
         let empty = || -> Rows<'a> { Box::new(std::iter::empty()) };
         let mut scan = Self {
             view,
-            gaps: view.beside().and_then(|beside| beside.downcast_ref::<Directories>()).map(Directories::gaps),
+            gaps: view.cache().map(Directories::gaps),
             bucket,
             snapshot,
             prefix: prefix.to_vec(),

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use ozone_kvstore::{Batch, Direction, Read, Result, Rows, Store, Table};
 use ozone_proto::om::v1 as om;
 
-use crate::core::Directories;
 use crate::core::command::{Address, Caller, Command, Layout};
 use crate::core::queries::list;
 use crate::core::test_support::{World, address, bucket, delete, put, seeds};
+use crate::core::{Directories, NamespaceView};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::{decode, encode};
 
@@ -67,7 +67,7 @@ impl Fixture {
         let (mut keys, mut cost) = (Vec::new(), 0);
         loop {
             let view = Counting(&self.world.store, AtomicUsize::new(0));
-            let page = list::keys(&self.caches.beside(&view), &self.at, &request).unwrap();
+            let page = list::keys(&NamespaceView::cached(&view, &self.caches), &self.at, &request).unwrap();
             cost = cost.max(view.1.into_inner());
             keys.extend(page.keys.iter().map(|info| String::from_utf8_lossy(&info.key[root.len()..]).into_owned()));
             if !page.truncated {

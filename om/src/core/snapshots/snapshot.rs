@@ -22,7 +22,7 @@ use super::snapshottable::Snapshottable;
 use crate::core::command::{Address, Caller};
 use crate::core::directories::trash;
 use crate::core::transaction::{Tx, empty, find_bucket};
-use crate::core::{Hint, Stop};
+use crate::core::{Hint, NamespaceView, Stop};
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::meta::{self, Fact};
@@ -48,7 +48,7 @@ pub(crate) struct Resolved<'a> {
 }
 
 /// Takes a path apart that may lead into a snapshot.
-pub(crate) fn resolve<'a>(view: &dyn Read, bucket: &BucketRow, path: &'a [u8]) -> Result<Resolved<'a>, Stop> {
+pub(crate) fn resolve<'a>(view: &NamespaceView<'_>, bucket: &BucketRow, path: &'a [u8]) -> Result<Resolved<'a>, Stop> {
     if bucket.last_snapshot != 0
         && let Some((directory, name, rest)) = split_snapshot(path)
         && !name.is_empty()
@@ -242,14 +242,18 @@ pub(crate) fn reclaim(tx: &mut Tx<'_>, limit: usize) -> Result<Op, Stop> {
 }
 
 /// A snapshot.
-pub(crate) fn info(view: &dyn Read, address: &Address, whole: &str) -> Result<om::SnapshotInfo, Stop> {
+pub(crate) fn info(view: &NamespaceView<'_>, address: &Address, whole: &str) -> Result<om::SnapshotInfo, Stop> {
     let (of, name) = Snapshottable::of_name(view, &find_bucket(view, address)?, whole)?;
     let row = of.scope.get(view, name)?.ok_or_else(|| no_snapshot(address, whole))?;
     Ok(describe(address, whole, &row))
 }
 
 /// A page of the snapshots of a bucket, or of the directory that the prefix names, by name.
-pub(crate) fn list(view: &dyn Read, address: &Address, request: &om::ListSnapshots) -> Result<om::SnapshotList, Stop> {
+pub(crate) fn list(
+    view: &NamespaceView<'_>,
+    address: &Address,
+    request: &om::ListSnapshots,
+) -> Result<om::SnapshotList, Stop> {
     let (of, prefix) = Snapshottable::of_name(view, &find_bucket(view, address)?, &request.prefix)?;
     let directory = request.prefix.strip_suffix(prefix).unwrap_or_default();
     let after = request.start_after.strip_prefix(directory).unwrap_or(&request.start_after);
@@ -296,7 +300,11 @@ const DIFF_NAMES_MAX: usize = if cfg!(test) { 2_000 } else { 1_000_000 };
 ///
 /// A key is renamed where the same bytes are under another name, and modified where other bytes came under its name. What is in a directory that was renamed or deleted
 /// is not told beside it. Paths are relative to the snapshots' directory: what was moved out of it is deleted, and what was moved in is created.
-pub(crate) fn diff(view: &dyn Read, address: &Address, request: &om::DiffSnapshots) -> Result<om::SnapshotDiff, Stop> {
+pub(crate) fn diff(
+    view: &NamespaceView<'_>,
+    address: &Address,
+    request: &om::DiffSnapshots,
+) -> Result<om::SnapshotDiff, Stop> {
     let bucket = find_bucket(view, address)?;
     let id = BucketId(bucket.id);
     let (Snapshottable { scope, .. }, from) = Snapshottable::of_name(view, &bucket, &request.from)?;

@@ -15,12 +15,12 @@ use ozone_kvstore::Read;
 use ozone_proto::om::v1 as om;
 
 use super::history::directory_path;
-use crate::core::Stop;
 use crate::core::command::{Address, Caller};
 use crate::core::directories::path::{Directory, Entry, child};
 use crate::core::directories::tree::find_either;
 use crate::core::queries::read::key_info;
 use crate::core::transaction::{Tx, find_bucket};
+use crate::core::{NamespaceView, Stop};
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::snapshot::{ALLOWED, Scope};
@@ -36,7 +36,7 @@ pub(crate) struct Snapshottable {
 
 impl Snapshottable {
     /// The one at a path; an empty path is the bucket's own.
-    pub fn find(view: &dyn Read, bucket: &BucketRow, path: &[u8]) -> Result<Option<Self>, Stop> {
+    pub fn find(view: &NamespaceView<'_>, bucket: &BucketRow, path: &[u8]) -> Result<Option<Self>, Stop> {
         let (row, above) = if path.is_empty() {
             (KeyRow { modified_ms: bucket.created_ms, ..KeyRow::default() }, Vec::new())
         } else {
@@ -50,7 +50,7 @@ impl Snapshottable {
     }
 
     /// The one whose `.snapshot` a path names.
-    pub fn of_folder(view: &dyn Read, bucket: &BucketRow, path: &[u8]) -> Result<Option<Self>, Stop> {
+    pub fn of_folder(view: &NamespaceView<'_>, bucket: &BucketRow, path: &[u8]) -> Result<Option<Self>, Stop> {
         match (bucket.layout(), split_snapshot(path)) {
             (Layout::FileSystemOptimized, Some((directory, [], []))) => Self::find(view, bucket, directory),
             _ => Ok(None),
@@ -58,7 +58,7 @@ impl Snapshottable {
     }
 
     /// The one of a snapshot that is called `DIR/NAME` or `NAME`, and that `NAME`.
-    pub fn of_name<'a>(view: &dyn Read, bucket: &BucketRow, whole: &'a str) -> Result<(Self, &'a str), Stop> {
+    pub fn of_name<'a>(view: &NamespaceView<'_>, bucket: &BucketRow, whole: &'a str) -> Result<(Self, &'a str), Stop> {
         let (path, name) = whole.split_at(whole.rfind('/').map_or(0, |slash| slash + 1));
         let refusal = || Error::new(ErrorCode::NotSnapshottable, format!("`{path}` is not a snapshottable directory"));
         Ok((Self::find(view, bucket, path.as_bytes())?.ok_or_else(refusal)?, name))
@@ -130,7 +130,11 @@ impl Tx<'_> {
 }
 
 /// A page of a bucket's snapshottable directories, from the id `start` on.
-pub(crate) fn list(view: &dyn Read, address: &Address, start: DirectoryId) -> Result<om::SnapshottableList, Stop> {
+pub(crate) fn list(
+    view: &NamespaceView<'_>,
+    address: &Address,
+    start: DirectoryId,
+) -> Result<om::SnapshottableList, Stop> {
     let bucket = find_bucket(view, address)?;
     let id = BucketId(bucket.id);
     let mut page = om::SnapshottableList::default();

@@ -13,10 +13,10 @@ use ozone_proto::om::v1::lifecycle::Rule;
 use ozone_proto::om::v1::{Lifecycle, SettingKind, om_response::Op};
 
 use super::version::Versions;
-use crate::core::Stop;
 use crate::core::command::{Address, Named};
 use crate::core::keys::key as keys;
 use crate::core::transaction::{FREED_MAX, Tx, empty};
+use crate::core::{NamespaceView, Stop};
 use crate::tables::bucket::{self, BucketRow, Versioning};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::lifecycle::{self, PassRow};
@@ -91,7 +91,7 @@ pub(crate) struct Found {
 
 /// Looks at what is behind the place where a pass is.
 pub(crate) fn look(
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     bucket: &BucketRow,
     pass: &PassRow,
     now_ms: u64,
@@ -154,7 +154,7 @@ pub(crate) fn look(
 }
 
 /// How many earlier versions there are of the key where a pass is, down to the last one that it looked at. Some may have been deleted since then.
-fn count_newer(view: &dyn Read, bucket: &BucketRow, pass: &PassRow) -> Result<u32, Stop> {
+fn count_newer(view: &NamespaceView<'_>, bucket: &BucketRow, pass: &PassRow) -> Result<u32, Stop> {
     let (id, name) = (BucketId(bucket.id), &pass.name);
     if name.is_empty() || bucket.versioning() == Versioning::Off {
         return Ok(0);
@@ -171,7 +171,7 @@ fn count_newer(view: &dyn Read, bucket: &BucketRow, pass: &PassRow) -> Result<u3
     Ok(count.saturating_sub(u32::from(key::get(view, id, name)?.is_none())))
 }
 
-fn go_on<'a>(view: &'a dyn Read, bucket: &BucketRow, pass: &PassRow) -> Result<Versions<'a>, Stop> {
+fn go_on<'a>(view: &'a NamespaceView<'a>, bucket: &BucketRow, pass: &PassRow) -> Result<Versions<'a>, Stop> {
     let (id, name) = (BucketId(bucket.id), &pass.name);
     if name.is_empty() {
         return Versions::from(view, bucket, b"", Bound::Unbounded);

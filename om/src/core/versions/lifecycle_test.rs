@@ -153,7 +153,7 @@ impl Test {
 
     fn list(&mut self) -> Vec<(Vec<u8>, Version, String)> {
         self.world.apply(0);
-        let page = version::list(&self.world.store, &self.at, &om::ListVersions::default()).unwrap();
+        let page = version::list(&self.world.view(), &self.at, &om::ListVersions::default()).unwrap();
         let told = |found: om::VersionInfo| {
             let info = found.info.unwrap();
             let version = Version {

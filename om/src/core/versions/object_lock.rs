@@ -221,7 +221,7 @@ mod tests {
             let work = lifecycle::next(&test.world.store, b"", test.world.now_ms).unwrap().unwrap();
             test.world.run(Command::Expire { bucket: work.bucket, pass: work.pass }).unwrap();
             test.world.apply(0);
-            crate::core::lookup(&test.world.store, &test.at, &name(b"k")).is_err()
+            crate::core::lookup(&test.world.view(), &test.at, &name(b"k")).is_err()
         };
         assert!(!expires(&mut test));
         assert_eq!(test.delete(retained, true), Err(ErrorCode::ObjectLocked));

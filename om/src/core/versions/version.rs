@@ -14,7 +14,6 @@ use ozone_kvstore::{Read, Rows, prefix_end};
 use ozone_proto::om::v1 as om;
 
 use super::object_lock;
-use crate::core::Stop;
 use crate::core::command::Address;
 use crate::core::directories::path::{Place, find_object};
 use crate::core::identity::acl;
@@ -23,6 +22,7 @@ use crate::core::queries::read::key_info;
 use crate::core::queries::walk::Walk;
 use crate::core::snapshots::history::Leaving;
 use crate::core::transaction::{Tx, find_bucket};
+use crate::core::{NamespaceView, Stop};
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::usage::UsageRow;
@@ -44,7 +44,7 @@ fn null_of(latest: Option<&KeyRow>) -> u64 {
 
 /// A version of a key. A delete marker is one too.
 pub(crate) fn find(
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     bucket: &BucketRow,
     name: &[u8],
     wanted: VersionId,
@@ -251,7 +251,12 @@ pub(crate) struct Versions<'a> {
 
 impl<'a> Versions<'a> {
     /// Begins with names at or after `from`.
-    pub fn from(view: &'a dyn Read, bucket: &BucketRow, prefix: &[u8], from: Bound<&[u8]>) -> Result<Self, Stop> {
+    pub fn from(
+        view: &'a NamespaceView<'a>,
+        bucket: &BucketRow,
+        prefix: &[u8],
+        from: Bound<&[u8]>,
+    ) -> Result<Self, Stop> {
         let id = BucketId(bucket.id);
         let start = match from {
             Bound::Included(name) => Bound::Included(past::prefix(id, name)),
@@ -264,7 +269,7 @@ impl<'a> Versions<'a> {
 
     /// Begins behind a version of a key.
     pub fn behind(
-        view: &'a dyn Read,
+        view: &'a NamespaceView<'a>,
         bucket: &BucketRow,
         prefix: &[u8],
         name: &Bytes,
@@ -275,7 +280,7 @@ impl<'a> Versions<'a> {
     }
 
     fn open(
-        view: &'a dyn Read,
+        view: &'a NamespaceView<'a>,
         bucket: &BucketRow,
         prefix: &[u8],
         names: Bound<&[u8]>,
@@ -317,7 +322,11 @@ impl<'a> Versions<'a> {
 }
 
 /// A page of versions.
-pub(crate) fn list(view: &dyn Read, address: &Address, request: &om::ListVersions) -> Result<om::VersionList, Stop> {
+pub(crate) fn list(
+    view: &NamespaceView<'_>,
+    address: &Address,
+    request: &om::ListVersions,
+) -> Result<om::VersionList, Stop> {
     let bucket = find_bucket(view, address)?;
     let om::ListVersions { prefix, delimiter, key_marker: marker, version_marker, .. } = request;
     let limit = page_limit(request.limit);

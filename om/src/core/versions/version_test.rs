@@ -164,7 +164,7 @@ impl Test {
 
     fn read(&self, path: &[u8], version: Option<VersionId>) -> Result<Vec<u8>, ErrorCode> {
         let wanted = read::Wanted { version, ..Default::default() };
-        let store = &self.world.store;
+        let store = &self.world.view();
         let found = read::find_key(store, &address(&self.at), &name(path), wanted);
         match found.and_then(|at| read::describe_key(store, &name(path), &at, true)) {
             Ok(found) => {
@@ -200,7 +200,7 @@ impl Test {
             }
         }
         let at = address(&self.at);
-        let listed = list::keys(&self.world.store, &at, &om::ListKeys::default()).unwrap();
+        let listed = list::keys(&self.world.view(), &at, &om::ListKeys::default()).unwrap();
         let want: Vec<&[u8]> = KEYS.into_iter().filter(|key| self.has(key)).collect();
         assert_eq!(listed.keys.iter().map(|info| &info.key[..]).collect::<Vec<_>>(), want);
         for (prefix, delimiter) in [("", ""), ("a", ""), ("a/", "/"), ("", "/"), ("b", "/"), ("c", "")] {
@@ -232,7 +232,7 @@ impl Test {
         };
         let mut got = Vec::new();
         loop {
-            let page = version::list(&self.world.store, &address(&self.at), &request).unwrap();
+            let page = version::list(&self.world.view(), &address(&self.at), &request).unwrap();
             assert!(page.versions.len() + page.common_prefixes.len() <= request.limit as usize);
             let mut entries: Vec<_> =
                 page.common_prefixes.iter().map(|at| (at.to_vec(), String::new(), false, false)).collect();

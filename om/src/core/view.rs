@@ -1,0 +1,51 @@
+//! The read interface of the namespace: the rows, together with the caches that are valid for them.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use ozone_kvstore::{Direction, Read, Result, Rows, Table};
+
+use super::Directories;
+
+/// A view of the OM's rows with an optional cache of directories and snapshot gaps.
+///
+/// Functions that resolve paths or scan snapshots take this type. Functions that only read rows take `&dyn Read`,
+/// which this type implements. The cache changes the cost of a read, never its result.
+pub struct NamespaceView<'a> {
+    rows: &'a dyn Read,
+    cache: Option<&'a Directories>,
+}
+
+impl<'a> NamespaceView<'a> {
+    /// Creates a view that uses and fills `cache`.
+    ///
+    /// A cache must serve either committed rows or the rows of one leader, never both, because a new leader reuses
+    /// the sequence numbers of uncommitted commands.
+    pub fn cached(rows: &'a dyn Read, cache: &'a Directories) -> Self {
+        Self { rows, cache: Some(cache) }
+    }
+
+    /// Creates a view that reads everything from `rows`.
+    pub fn uncached(rows: &'a dyn Read) -> Self {
+        Self { rows, cache: None }
+    }
+
+    /// Returns the cache, if this view has one.
+    pub(super) fn cache(&self) -> Option<&'a Directories> {
+        self.cache
+    }
+}
+
+impl Read for NamespaceView<'_> {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
+        self.rows.get(table, key)
+    }
+
+    fn multi_get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>> {
+        self.rows.multi_get(table, keys)
+    }
+
+    fn scan(&self, table: Table, start: Bound<&[u8]>, end: Bound<&[u8]>, direction: Direction) -> Result<Rows<'_>> {
+        self.rows.scan(table, start, end, direction)
+    }
+}
