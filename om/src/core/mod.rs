@@ -12,7 +12,6 @@ pub(crate) mod buckets;
 pub(crate) mod directories;
 mod event;
 pub(crate) mod files;
-mod frees;
 mod grants;
 pub(crate) mod identity;
 mod keys;

@@ -1,6 +1,6 @@
 //! Which commands may use the disk space that is kept back for a full disk.
 
-use super::command::{Command, TokenChange};
+use super::{Command, TokenChange};
 
 impl Command {
     /// Whether it makes the namespace smaller, or what does rests on it.

@@ -1,238 +1,28 @@
-//! Random sequences of every command against a plain model of the namespace.
-//!
-//! The model keeps maps and sets and knows nothing of rows. After each command the outcomes are compared, at the end the whole contents and
-//! every named invariant. Some effects stay in the overlay for a while, as in the real group.
+//! One step for each command: run it with random arguments, compare the outcome and update the model.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Deref, DerefMut};
 
 use bytes::Bytes;
 use ozone_common::env::Rng;
-use ozone_common::id::{BlockId, BucketId, ContainerId, GrantId};
+use ozone_common::id::{ContainerId, GrantId};
 use ozone_common::limits::PART_LENGTH_MIN;
 use ozone_common::name::{KeyName, VolumeName};
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
 use ozone_consensus::overlay::View;
 use ozone_kvstore::Read;
-use ozone_proto::common::v1::Block;
 use ozone_proto::om::v1::{self as om, om_response::Op as Reply};
 
-use super::command::*;
-use super::queries::{list, read};
-use super::test_support::{Lives, Outcome, SETTINGS, World, address, client, delete, name, seeds};
-use super::{ShardMap, find_bucket, invariants};
+use super::model::{Bucket, Grant, Object, Upload};
+use super::{BLOCK_MAX, LIFE_MS, Test, block_id};
+use crate::core::ShardMap;
+use crate::core::command::*;
+use crate::core::test_support::{SETTINGS, address, client, name};
 use crate::tables::grant::GrantRange;
 use crate::tables::upload::UploadId;
-use crate::tables::{deleted, past, snapshot};
-
-const BLOCK_MAX: u64 = 8 << 20;
-const LIFE_MS: u64 = 600_000;
-const KEYS: [&[u8]; 7] = [b"a", b"a/", b"a//b", b"a/../b", b"\xff", b"\0", b"a\0\xff"];
-
-#[derive(Clone, Debug, PartialEq)]
-struct Object {
-    generation: u64,
-    length: u64,
-    md5: Bytes,
-    blocks: Vec<u64>,
-    inline: Option<Bytes>,
-    upload: Option<UploadId>,
-}
-
-#[derive(Clone, Debug, Default)]
-struct Upload {
-    key: Vec<u8>,
-    parts: BTreeMap<u16, (u64, Bytes, Vec<u64>)>,
-}
-
-#[derive(Clone, Debug, Default)]
-struct Bucket {
-    always_inline: bool,
-    keys: BTreeMap<Vec<u8>, Object>,
-    uploads: BTreeMap<UploadId, Upload>,
-}
-
-#[derive(Clone, Debug)]
-struct Grant {
-    holder: usize,
-    expires_ms: u64,
-    container: u64,
-    first: u32,
-    count: u32,
-    epoch_now: u32,
-    used: BTreeSet<u64>,
-}
-
-#[derive(Clone, Default)]
-struct Model {
-    volumes: BTreeSet<String>,
-    buckets: BTreeMap<(String, String), Bucket>,
-    grants: BTreeMap<u64, Grant>,
-    secrets: BTreeMap<String, String>,
-    /// By bucket and name: the keys of then.
-    snapshots: BTreeMap<((String, String), String), BTreeMap<Vec<u8>, Object>>,
-    /// Every block that was ever granted, and those handed to the SCM.
-    granted: BTreeSet<u64>,
-    purged: BTreeSet<u64>,
-    /// Ids that were given out, live or not, for commands to pick from.
-    grant_ids: Vec<u64>,
-    upload_ids: Vec<(String, String, Vec<u8>, UploadId)>,
-}
-
-struct Test {
-    world: World,
-    next_container: u64,
-    model: Model,
-    /// How often each kind of command took effect, and was refused.
-    seen: RefCell<BTreeMap<(String, bool), u32>>,
-}
-
-impl Deref for Test {
-    type Target = World;
-    fn deref(&self) -> &World {
-        &self.world
-    }
-}
-impl DerefMut for Test {
-    fn deref_mut(&mut self) -> &mut World {
-        &mut self.world
-    }
-}
-
-fn block_id(container: u64, local: u32) -> u64 {
-    ContainerId::new(container).unwrap().block(local).unwrap().get()
-}
 
 impl Test {
-    fn new(seed: u64) -> Self {
-        Self { world: World::new(seed), next_container: 1, model: Model::default(), seen: RefCell::default() }
-    }
-
-    fn any_address(&self) -> (String, String) {
-        (format!("vol{}", self.pick(2)), format!("buc{}", self.pick(2)))
-    }
-    fn any_key(&self) -> Vec<u8> {
-        KEYS[self.pick(KEYS.len())].to_vec()
-    }
-    fn any_conditions(&self) -> Conditions {
-        match self.pick(8) {
-            0 => Conditions { if_absent: true, ..Default::default() },
-            1 => Conditions { if_present: true, ..Default::default() },
-            2 => Conditions { if_match: Some((vec![self.pick(2) as u8; 16].into(), 0)), ..Default::default() },
-            3 => Conditions { if_generation: self.rng.below(self.sequence + 1), ..Default::default() },
-            _ => Conditions::default(),
-        }
-    }
-
-    fn missing(&self, at: &(String, String)) -> Option<ErrorCode> {
-        match (self.model.volumes.contains(&at.0), self.model.buckets.contains_key(at)) {
-            (false, _) => Some(ErrorCode::VolumeNotFound),
-            (true, false) => Some(ErrorCode::BucketNotFound),
-            _ => None,
-        }
-    }
-
-    fn judge(conditions: &Conditions, existing: Option<&Object>) -> Option<ErrorCode> {
-        match existing {
-            None if conditions.if_present || conditions.if_match.is_some() || conditions.if_generation != 0 => {
-                Some(ErrorCode::KeyNotFound)
-            }
-            None => None,
-            Some(_) if conditions.if_absent => Some(ErrorCode::KeyAlreadyExists),
-            Some(object) => {
-                if conditions.if_match.as_ref().is_some_and(|(md5, _)| *md5 != object.md5 || object.upload.is_some()) {
-                    Some(ErrorCode::PreconditionFailed)
-                } else if conditions.if_generation != 0 && conditions.if_generation != object.generation {
-                    Some(ErrorCode::KeyChanged)
-                } else {
-                    None
-                }
-            }
-        }
-    }
-
-    /// Some blocks of a grant, mostly good ones, and what is wrong with them.
-    fn any_blocks(&mut self, writer: usize, lengths: &[u64]) -> (Vec<Block>, Vec<GrantId>, Option<ErrorCode>) {
-        if lengths.is_empty() {
-            return (Vec::new(), Vec::new(), None);
-        }
-        let Some(id) = self.model.grant_ids.get(self.pick(self.model.grant_ids.len().max(1))).copied() else {
-            let block = Block { id: block_id(1, 0), epoch: 1, length: lengths[0], crc32c: 0 };
-            return (vec![block; lengths.len()], vec![GrantId(77)], Some(ErrorCode::GrantExpired));
-        };
-        let fault = self.pick(12);
-        let grant = self.model.grants.get(&id).cloned();
-        let Some(grant) = grant.filter(|grant| grant.holder == writer) else {
-            let block = Block { id: block_id(1, 0), epoch: 1, length: lengths[0], crc32c: 0 };
-            return (vec![block; lengths.len()], vec![GrantId(id)], Some(ErrorCode::GrantExpired));
-        };
-        let free: Vec<u64> = (0..grant.count)
-            .map(|at| block_id(grant.container, grant.first + at))
-            .filter(|block| !grant.used.contains(block))
-            .take(lengths.len())
-            .collect();
-        if free.len() < lengths.len() {
-            let block = Block {
-                id: block_id(grant.container, grant.first + grant.count),
-                epoch: 1,
-                length: lengths[0],
-                crc32c: 0,
-            };
-            return (vec![block; lengths.len()], vec![GrantId(id)], Some(ErrorCode::InvalidBlock));
-        }
-        let mut blocks: Vec<Block> = free
-            .iter()
-            .zip(lengths)
-            .map(|(id, length)| Block {
-                id: *id,
-                epoch: 1 + self.pick(grant.epoch_now as usize) as u32,
-                length: *length,
-                crc32c: 7,
-            })
-            .collect();
-        let bad = Some(ErrorCode::InvalidBlock);
-        let wrong = match fault {
-            0 if !grant.used.is_empty() => {
-                blocks[0].id = *grant.used.first().unwrap();
-                bad
-            }
-            1 => {
-                blocks[0].epoch = grant.epoch_now + 1;
-                bad
-            }
-            2 => {
-                blocks[0].epoch = 0;
-                bad
-            }
-            3 if blocks.len() > 1 => {
-                blocks[1].id = blocks[0].id;
-                bad
-            }
-            4 => {
-                blocks[0].id = block_id(grant.container, grant.first + grant.count);
-                bad
-            }
-            _ => None,
-        };
-        if wrong.is_none() {
-            let grant = self.model.grants.get_mut(&id).unwrap();
-            grant.used.extend(blocks.iter().map(|block| block.id));
-        }
-        (blocks, vec![GrantId(id)], wrong)
-    }
-
-    /// Takes marks of a commit back that was refused for another reason.
-    fn unmark(&mut self, blocks: &[Block], wrong: Option<ErrorCode>) {
-        if wrong.is_none() {
-            for grant in self.model.grants.values_mut() {
-                grant.used.retain(|id| blocks.iter().all(|block| block.id != *id));
-            }
-        }
-    }
-
-    fn step(&mut self) {
+    pub(super) fn step(&mut self) {
         self.now_ms += self.rng.below(1000);
         match self.pick(25) {
             0 => self.create_volume(),
@@ -286,15 +76,6 @@ impl Test {
         let outcome = self.run(Command::AddShard);
         let Ok(Reply::ShardMap(after)) = outcome else { panic!("{outcome:?}") };
         assert!(after.version > before.version());
-    }
-
-    fn expect(&self, what: &str, outcome: &Outcome, want: Option<ErrorCode>) -> bool {
-        *self.seen.borrow_mut().entry((what.to_owned(), want.is_none())).or_default() += 1;
-        match want {
-            None => assert!(outcome.is_ok(), "{what}: {outcome:?}"),
-            Some(code) => assert_eq!(outcome.as_ref().err(), Some(&code), "{what}"),
-        }
-        want.is_none()
     }
 
     fn create_volume(&mut self) {
@@ -385,11 +166,6 @@ impl Test {
         let expires_ms = self.now_ms + LIFE_MS;
         let new = Grant { holder, expires_ms, container, first, count, epoch_now: 1, used: BTreeSet::new() };
         self.model.grants.insert(grant.id, new);
-    }
-
-    fn any_grant(&self) -> Option<(u64, usize)> {
-        let ids = &self.model.grant_ids;
-        ids.get(self.pick(ids.len().max(1))).map(|id| (*id, self.pick(2)))
     }
 
     fn renew_or_raise(&mut self) {
@@ -563,12 +339,6 @@ impl Test {
         }
     }
 
-    fn any_upload(&self) -> Option<((String, String), Vec<u8>, UploadId)> {
-        let ids = &self.model.upload_ids;
-        ids.get(self.pick(ids.len().max(1)))
-            .map(|(volume, bucket, key, id)| ((volume.clone(), bucket.clone()), key.clone(), *id))
-    }
-
     fn commit_part(&mut self) {
         let Some((at, key, id)) = self.any_upload() else { return };
         let (writer, part) = (self.pick(2), 1 + self.pick(4) as u16);
@@ -666,7 +436,7 @@ impl Test {
         let object = Object {
             generation: reply.generation,
             length: parts.iter().map(|part| part.0).sum(),
-            md5: super::multipart::checksum::etag(parts.iter().map(|part| &part.1)).unwrap(),
+            md5: crate::core::multipart::checksum::etag(parts.iter().map(|part| &part.1)).unwrap(),
             blocks: parts.iter().flat_map(|part| part.2.clone()).collect(),
             inline: None,
             upload: Some(id),
@@ -685,7 +455,7 @@ impl Test {
     }
 
     /// What the loops do: reclaim some parts, hand over what is due.
-    fn purge(&mut self) {
+    pub(super) fn purge(&mut self) {
         let limit = 1 + self.pick(3);
         let parts = |world: &Self| {
             let view = View::new(&world.store, &world.overlay);
@@ -732,150 +502,6 @@ impl Test {
             assert_eq!(reply.created, known.is_none());
             assert_eq!(reply.secret_key, known.unwrap_or_else(|| fresh.clone()));
             self.model.secrets.insert(user, reply.secret_key);
-        }
-    }
-
-    /// Contents and invariants.
-    fn check(&mut self) {
-        self.apply(0);
-        assert!(self.overlay.is_empty());
-        assert_eq!(invariants::check(&self.store).unwrap(), Vec::<String>::new());
-        let lost = invariants::check_none_lost(&self.store, &self.model.granted, &self.model.purged).unwrap();
-        assert_eq!(lost, Vec::<String>::new());
-        for (at, bucket) in &self.model.buckets {
-            let at = address(at);
-            let info = read::info_bucket(&self.store, &at, 4096, 1).unwrap();
-            let shard = BucketId(find_bucket(&self.store, &at).unwrap().id).shard();
-            *self.seen.borrow_mut().entry((format!("keys in shard {shard}"), true)).or_default() +=
-                info.key_count as u32;
-            assert_eq!(info.key_count, bucket.keys.len() as u64);
-            assert_eq!(info.used_bytes, bucket.keys.values().map(|object| object.length).sum::<u64>());
-            let listed = list::keys(&self.view(), &at, &om::ListKeys::default()).unwrap();
-            let names: Vec<&[u8]> = listed.keys.iter().map(|info| info.key.as_ref()).collect();
-            assert_eq!(names, bucket.keys.keys().map(Vec::as_slice).collect::<Vec<_>>());
-            for (key, object) in &bucket.keys {
-                let found = read::find_key(&self.view(), &at, &name(key), Default::default()).unwrap();
-                let found = read::describe_key(&self.store, &name(key), &found, true).unwrap();
-                assert_eq!((found.info.length, found.info.generation), (object.length, object.generation));
-                assert_eq!(found.info.meta.unwrap().etag_md5, object.md5);
-                assert_eq!(found.inline, object.inline);
-                let blocks: Vec<u64> = found.blocks.iter().map(|(id, ..)| id.get()).collect();
-                assert_eq!(blocks, object.blocks);
-                assert!(blocks.iter().all(|block| BlockId::new(*block).is_some()));
-            }
-            for ((_, snapshot), keys) in self.model.snapshots.iter().filter(|((of, _), _)| address(of) == at) {
-                let folder = format!(".snapshot/{snapshot}/").into_bytes();
-                let request = om::ListKeys { prefix: folder.clone().into(), ..Default::default() };
-                let listed = list::keys(&self.view(), &at, &request).unwrap();
-                let names: Vec<&[u8]> = listed.keys.iter().map(|info| &info.key[folder.len()..]).collect();
-                assert_eq!(names, keys.keys().map(Vec::as_slice).collect::<Vec<_>>(), "{snapshot}");
-                for (key, object) in keys {
-                    let path = name(&[&folder[..], key].concat());
-                    let found = read::find_key(
-                        &self.view(),
-                        &at,
-                        &path,
-                        read::Wanted { content: object.generation, ..Default::default() },
-                    )
-                    .unwrap();
-                    let found = read::describe_key(&self.store, &path, &found, true).unwrap();
-                    let blocks: Vec<u64> = found.blocks.iter().map(|(id, ..)| id.get()).collect();
-                    assert_eq!(
-                        (found.info.length, blocks, found.inline),
-                        (object.length, object.blocks.clone(), object.inline.clone())
-                    );
-                }
-            }
-            let listed = list::uploads(&self.store, &at, &om::ListUploads::default()).unwrap();
-            let ids: BTreeSet<String> = listed.uploads.into_iter().map(|upload| upload.upload).collect();
-            assert_eq!(ids, bucket.uploads.keys().map(UploadId::to_string).collect());
-        }
-    }
-}
-
-#[test]
-fn random_histories_equal_the_model() {
-    let mut seen: BTreeMap<(String, bool), u32> = BTreeMap::new();
-    for seed in seeds(100) {
-        let mut world = Test::new(seed);
-        let mut lives = Lives::new();
-        for step in 0..250 {
-            world.step();
-            let now = world.model.clone();
-            if let Some(model) = lives.go_on(&mut world, &now) {
-                world.model = model;
-            }
-            if step % 50 == 49 {
-                world.check();
-            }
-        }
-        world.check();
-        // In the end everything goes, and every block that was ever granted has been handed over.
-        world.drain();
-        for (kind, count) in world.seen.take() {
-            *seen.entry(kind).or_default() += count;
-        }
-    }
-    for what in [
-        "commit",
-        "commit inline",
-        "commit part",
-        "complete",
-        "abort",
-        "delete",
-        "renew",
-        "record epoch",
-        "revoke",
-        "snapshot",
-        "delete snapshot",
-    ] {
-        for done in [true, false] {
-            let count = seen.get(&(what.to_owned(), done)).copied().unwrap_or(0);
-            assert!(count >= 20, "`{what}` with success {done}: {count} times");
-        }
-    }
-    for shard in 0..2 {
-        let keys = seen.get(&(format!("keys in shard {shard}"), true)).copied().unwrap_or(0);
-        assert!(keys >= 20, "{keys} keys in shard {shard}");
-    }
-}
-
-impl Test {
-    fn drain(&mut self) {
-        for (at, snapshot) in std::mem::take(&mut self.model.snapshots).into_keys() {
-            let by = Caller { user: "o".into(), admin: true, ..Caller::default() };
-            self.run(Command::DeleteSnapshot { address: address(&at), by, name: snapshot }).unwrap();
-        }
-        for (at, bucket) in std::mem::take(&mut self.model.buckets) {
-            for (key, _) in bucket.keys {
-                self.run(delete(address(&at), &key)).unwrap();
-            }
-            for (id, upload) in bucket.uploads {
-                self.run(Command::AbortUpload { address: address(&at), key: name(&upload.key), upload: id }).unwrap();
-            }
-            self.run(Command::DeleteBucket { address: address(&at) }).unwrap();
-        }
-        self.now_ms += 2 * LIFE_MS;
-        let grants = self.model.grant_ids.iter().map(|id| GrantId(*id)).collect();
-        self.run(Command::ExpireGrants { grants }).unwrap();
-        self.model.grants.clear();
-        for _ in 0..1000 {
-            self.now_ms += SETTINGS.read_token_life_ms;
-            self.purge();
-        }
-        self.check();
-        assert_eq!(self.model.purged, self.model.granted);
-        for table in [
-            past::TABLE,
-            snapshot::CHANGES,
-            snapshot::DELETED,
-            deleted::TABLE,
-            deleted::PARTS,
-            crate::tables::part::TABLE,
-            crate::tables::value::TABLE,
-        ] {
-            let left = self.store.scan_prefix(table, &[], std::ops::Bound::Unbounded).unwrap().count();
-            assert_eq!(left, 0, "{table:?}");
         }
     }
 }
