@@ -6,8 +6,8 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
-use ozone_cluster::Settings;
 use ozone_common::config::{Definition, Sources, render};
+use ozone_server::Settings;
 
 /// What the parser knows about `ozone config`.
 #[derive(Args, Debug)]
@@ -27,7 +27,7 @@ enum Command {
     },
 }
 
-const CLUSTER: &str = include_str!("../../tools/dev-cluster/src/settings.rs");
+const CLUSTER: &str = include_str!("../../libs/server/src/settings.rs");
 const CLIENT: &str = include_str!("../../clients/rust/src/config.rs");
 
 /// Where each section is defined and described.

@@ -7,13 +7,13 @@ use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
 use ozone_bench::{KeySpace, Load, OmKeys, dfsio, hg, ockg, ockv, ommg, s3kg, slow};
 use ozone_client::proto::om::v1 as om;
-use ozone_cluster::{Fill, Settings, fill_om};
 use ozone_common::config::{self, Sources};
 use ozone_common::env::Env;
 use ozone_common::name::{BucketName, VolumeName};
 use ozone_common::peer::load_secret;
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
+use ozone_server::{Fill, Settings, fill_om};
 
 use crate::connect::{ClusterArgs, Connection, Needs, block_on};
 use crate::progress::Progress;

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
-use ozone_cluster::{Settings, new_secret};
 use ozone_common::config::Sources;
 use ozone_common::env::Env;
 use ozone_common::peer::save_secret;
+use ozone_server::{Settings, new_secret};
 
 use crate::render::PEOPLE;
 

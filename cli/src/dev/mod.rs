@@ -8,7 +8,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use ozone_cluster::{DATANODES_MAX, MANAGERS_MAX, Ports, Spec};
+use ozone_cluster::{Ports, Spec};
+use ozone_server::{DATANODES_MAX, MANAGERS_MAX};
 
 /// Flags of `ozone dev`.
 #[derive(Args)]

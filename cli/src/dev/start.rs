@@ -4,9 +4,10 @@ use std::io::{self, Read, Write};
 use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::Context;
-use ozone_cluster::{Cluster, Error, Home, Role, Settings};
+use ozone_cluster::{Cluster, Error, Home};
 use ozone_common::env::Env;
 use ozone_common::telemetry::TelemetryConfig;
+use ozone_server::{Role, Settings};
 use tokio_util::sync::CancellationToken;
 
 use super::StartArgs;
@@ -35,7 +36,7 @@ pub fn detach() -> anyhow::Result<ExitCode> {
 
 /// Starts and serves until a signal.
 pub fn run(args: &StartArgs) -> anyhow::Result<ExitCode> {
-    ozone_cluster::keep_new_files_private();
+    ozone_server::keep_new_files_private();
     let spec = args.spec()?;
     if args.detached {
         rustix::process::setsid().context("cannot begin a session")?;

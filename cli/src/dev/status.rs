@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use ozone_cluster::{Health, Home, Role, Settings, ask};
+use ozone_cluster::{Health, Home, ask};
 use ozone_common::config::Sources;
 use ozone_common::env::Env;
+use ozone_server::{Role, Settings};
 use serde::Serialize;
 
 use crate::render::{self, Column, Output};

@@ -5,10 +5,10 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Args;
-use ozone_cluster::{Role, Settings, init_member, recover_group, start_role};
 use ozone_common::config::Sources;
 use ozone_common::env::Env;
 use ozone_common::peer::load_secret;
+use ozone_server::{Role, Settings, init_member, recover_group, start_role};
 use tokio_util::sync::CancellationToken;
 
 use crate::render::PEOPLE;
@@ -47,7 +47,7 @@ pub fn parse_setting(text: &str) -> Result<(String, String), String> {
 
 /// Runs the role.
 pub fn run(role: Role, args: &RoleArgs) -> anyhow::Result<ExitCode> {
-    ozone_cluster::keep_new_files_private();
+    ozone_server::keep_new_files_private();
     let file = Some(args.config.clone());
     let mut settings = Settings::load(&Sources { flags: args.set.clone(), ..Sources::of_process(file) })?;
     let secret_file = &settings.cluster.secret_file;

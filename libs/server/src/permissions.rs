@@ -33,7 +33,7 @@ pub(crate) fn data_directories(role: Role, settings: &Settings) -> Vec<(PathBuf,
 
 /// Removes the access of other users from a data directory and its contents. A failure is logged and does not stop
 /// the role, because some file systems have no modes.
-pub(crate) fn restrict_or_warn(directory: &Path) {
+pub fn restrict_or_warn(directory: &Path) {
     if let Err(error) = fs::canonicalize(directory).and_then(|directory| restrict(&directory)) {
         let path = directory.display();
         tracing::warn!(%path, %error, "failed to make the data directory private; run `chmod -R go-rwx` on it");

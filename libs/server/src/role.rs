@@ -48,14 +48,6 @@ impl Role {
     }
 }
 
-/// Which roles end together: the doors first, then those that it needs, so that what was begun can end.
-pub(crate) const STOP_ORDER: [fn(Role) -> bool; 4] = [
-    |role| matches!(role, Role::S3g | Role::Httpfs),
-    |role| matches!(role, Role::Om(_)),
-    |role| matches!(role, Role::Datanode(_)),
-    |role| matches!(role, Role::Scm(_)),
-];
-
 impl fmt::Display for Role {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

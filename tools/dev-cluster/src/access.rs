@@ -10,15 +10,14 @@ use ozone_client::proto::scm::v1::{ListNodes, RollbackStatus};
 use ozone_client::{CallContext, Client, Config, Identity};
 use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
-use ozone_common::peer::{ClusterSecret, load_secret};
+use ozone_common::peer::load_secret;
+use ozone_server::{Role, Settings};
 use tokio::time::Instant;
 
 use crate::Error;
 use crate::env_file::Access;
 use crate::health::{Health, ask};
 use crate::home::Home;
-use crate::role::Role;
-use crate::settings::Settings;
 use crate::user::invoking_user;
 
 /// How long a start may take before it is given up; a large log takes a while to replay.
@@ -118,28 +117,6 @@ async fn rollback_cause(client: &Client) -> Option<String> {
     let cause =
         if scm.is_empty() { client.rollback_status(&context, om::RollbackStatus {}).await.ok()?.behind } else { scm };
     Some(cause).filter(|cause| !cause.is_empty())
-}
-
-/// Returns whether the other manager holds a mark of this manager's group. One that does not answer holds none.
-pub(crate) async fn is_group_known(
-    role: Role,
-    settings: &Settings,
-    secret: &ClusterSecret,
-    env: &Env,
-) -> Result<bool, Error> {
-    let oms = if settings.om.members.is_empty() { &settings.client.om_addresses } else { &settings.om.members };
-    // With the secret, a manager of another cluster at one of these addresses is not taken for ours.
-    let config = Config::new(oms.clone(), Identity::Gateway(secret.clone()));
-    let config = Config { scm_addresses: settings.om.scm_addresses.clone(), ..config };
-    let client = Client::connect(config, env.clone()).map_err(|error| Error::role("client", error))?;
-    let context = CallContext::new("ozone-init", None, MEMBER_PATIENCE);
-    let known = match (role, client.scm()) {
-        (Role::Om(_), Ok(scm)) => scm.rollback_status(&context, RollbackStatus {}).await.map(|scm| scm.knows_om),
-        (Role::Scm(_), _) => client.rollback_status(&context, om::RollbackStatus {}).await.map(|om| om.knows_scm),
-        _ => Ok(false),
-    };
-    client.shutdown().await;
-    Ok(known.unwrap_or(false))
 }
 
 /// Whether a manager's group goes on without it, as `admin om|scm decommission` makes it. Not known is no.

@@ -6,6 +6,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use ozone_consensus::network::Beginning;
+use ozone_server::{Role, Settings};
 use rustix::process::Signal;
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
@@ -13,8 +14,7 @@ use tokio::time::Instant;
 use crate::Error;
 use crate::home::{Home, Lock};
 use crate::processes::{Pids, Process};
-use crate::role::{Role, STOP_ORDER};
-use crate::settings::Settings;
+use crate::start::STOP_ORDER;
 
 /// LIMIT: how long one role may take to end before it is killed; its state is safe in any case, as after a crash.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,7 +30,7 @@ pub fn role_command(program: &Path, home: &Home, settings: &Settings, role: Role
     let path = |name: String| log.join(name).to_string_lossy().into_owned();
     set("telemetry.log_file", &path(format!("{role}.log")));
     set("telemetry.audit_file", &path(format!("{role}-audit.log")));
-    let own = settings.of(role, home.path());
+    let own = settings.for_dev_role(role, home.path());
     match role {
         Role::Datanode(_) => {
             let volumes = own.datanode.volumes.iter().map(|volume| volume.to_string().into());

@@ -114,6 +114,16 @@ pub enum Error {
     },
 }
 
+impl From<ozone_server::Error> for Error {
+    fn from(error: ozone_server::Error) -> Self {
+        match error {
+            ozone_server::Error::Settings(message) => Self::Settings(message),
+            ozone_server::Error::Config(error) => Self::Config(error),
+            ozone_server::Error::Role { role, message } => Self::Role { role, message },
+        }
+    }
+}
+
 impl Error {
     pub(crate) fn io(attempt: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();

@@ -11,12 +11,9 @@ mod error;
 mod health;
 mod home;
 mod in_process;
-mod permissions;
 mod ports;
 mod prepare;
 mod processes;
-mod role;
-mod settings;
 mod spec;
 mod start;
 mod user;
@@ -26,13 +23,11 @@ pub use env_file::Access;
 pub use error::Error;
 pub use health::{Health, ask};
 pub use home::Home;
-pub use in_process::{fill_om, found_group, init_member, recover_group, start_role};
-pub use ozone_om::bulk::Fill;
-pub use permissions::keep_new_files_private;
-pub use prepare::new_secret;
+pub use ozone_server::{
+    ClientConfig, ClusterConfig, Counts, DATANODES_MAX, DevConfig, Fill, MANAGERS_MAX, Role, Settings, fill_om,
+    found_group, init_member, keep_new_files_private, new_secret, recover_group, start_role,
+};
 pub use processes::{Pids, Process};
-pub use role::{Counts, Role};
-pub use settings::{ClientConfig, ClusterConfig, DATANODES_MAX, DevConfig, MANAGERS_MAX, Settings};
 pub use spec::{Ports, Spec};
 pub use start::Cluster;
 pub use user::invoking_user;

@@ -7,16 +7,12 @@ use std::net::{SocketAddr, ToSocketAddrs};
 
 use ozone_common::config::{Sources, parse};
 use ozone_common::env::Env;
-use ozone_common::id::ClusterId;
 use ozone_common::peer::{ClusterSecret, load_secret, save_secret};
+use ozone_server::{Counts, Role, Settings, found_group, new_secret, restrict_or_warn};
 
 use crate::env_file::replace;
 use crate::home::{Found, Home, Lock};
-use crate::in_process::found_group;
-use crate::permissions::restrict_or_warn;
 use crate::ports::{Held, Purpose, Request, Wanted, reserve_all};
-use crate::role::{Counts, Role};
-use crate::settings::Settings;
 use crate::user::invoking_user;
 use crate::{Error, Spec};
 
@@ -262,13 +258,6 @@ fn make_certificate(home: &Home, settings: &Settings) -> Result<(), Error> {
         replace(path, text.as_bytes()).map_err(Error::io("write", path))?;
     }
     Ok(())
-}
-
-/// Identity and secret of a new cluster.
-pub fn new_secret(env: &Env) -> ClusterSecret {
-    let mut bytes = [0; 32];
-    env.rng.fill(&mut bytes);
-    ClusterSecret::new(ClusterId::random(&*env.rng), bytes)
 }
 
 /// Writes the settings where they differ from what the file says, so that a person's comments stay as long as they can.

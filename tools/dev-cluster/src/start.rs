@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use ozone_common::env::Env;
+use ozone_server::{Role, Settings};
 use tokio_util::sync::CancellationToken;
 
 use crate::children::Children;
@@ -11,8 +12,15 @@ use crate::home::{Home, Lock};
 use crate::in_process::InProcess;
 use crate::prepare::{Prepared, prepare};
 use crate::processes::{Pids, Process};
-use crate::settings::Settings;
 use crate::{Error, Spec, access};
+
+/// Which roles end together: the doors first, then those that it needs, so that what was begun can end.
+pub(crate) const STOP_ORDER: [fn(Role) -> bool; 4] = [
+    |role| matches!(role, Role::S3g | Role::Httpfs),
+    |role| matches!(role, Role::Om(_)),
+    |role| matches!(role, Role::Datanode(_)),
+    |role| matches!(role, Role::Scm(_)),
+];
 
 /// A cluster that was started and is ready.
 pub struct Cluster {

@@ -23,7 +23,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("ozone-s3-gateway", &["ozone-common", "ozone-rpc", "ozone-client", "ozone-md5", "ozone-iam"]),
     ("ozone-object-store", &["ozone-common", "ozone-client"]),
     ("ozone-bench", &["ozone-common", "ozone-client"]),
-    ("ozone-cluster", ALL),
+    ("ozone-server", ALL),
+    ("ozone-cluster", &["ozone-common", "ozone-consensus", "ozone-client", "ozone-server"]),
     (
         "ozone-sim",
         &[
@@ -40,7 +41,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("ozone-integration-tests", &["ozone-common", "ozone-client", "ozone-object-store"]),
-    ("ozone-cli", &["ozone-bench", "ozone-cluster", "ozone-common", "ozone-client"]),
+    ("ozone-cli", &["ozone-bench", "ozone-cluster", "ozone-common", "ozone-client", "ozone-server"]),
     (FOR_TESTS, &[]),
     ("xtask", &[]),
 ];

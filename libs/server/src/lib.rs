@@ -1,0 +1,19 @@
+//! The settings file and the startup of each role.
+//!
+//! [`Settings`] combines the sections of all roles into `ozone.toml`, and [`start_role`] starts one role from them. The
+//! `ozone` binary and the development cluster both start roles through this crate, the only one that imports them all.
+
+mod error;
+mod offline;
+mod permissions;
+mod role;
+mod settings;
+mod start;
+
+pub use error::Error;
+pub use offline::{fill_om, found_group, init_member, new_secret, recover_group};
+pub use ozone_om::bulk::Fill;
+pub use permissions::{keep_new_files_private, restrict_or_warn};
+pub use role::{Counts, Role};
+pub use settings::{ClientConfig, ClusterConfig, DATANODES_MAX, DevConfig, MANAGERS_MAX, Settings};
+pub use start::start_role;

@@ -1,0 +1,108 @@
+//! Operations that run while the role is stopped: creating the cluster secret, and initializing, recovering or
+//! bulk-loading a manager's data directory.
+
+use std::time::Duration;
+
+use ozone_client::proto::om::v1 as om;
+use ozone_client::proto::scm::v1::RollbackStatus;
+use ozone_client::{CallContext, Client, Config, Identity};
+use ozone_common::env::Env;
+use ozone_common::id::ClusterId;
+use ozone_common::peer::ClusterSecret;
+use ozone_consensus::network::Founding;
+use ozone_om::bulk::Fill;
+
+use crate::{Error, Role, Settings};
+
+/// The maximum time to wait for the other manager to report whether a group already exists.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Identity and secret of a new cluster.
+pub fn new_secret(env: &Env) -> ClusterSecret {
+    let mut bytes = [0; 32];
+    env.rng.fill(&mut bytes);
+    ClusterSecret::new(ClusterId::random(&*env.rng), bytes)
+}
+
+/// Makes the folder of the first member of a role's group; one that is there stays as it is.
+///
+/// # Errors
+/// A role that has no group, or [`Error::Role`] in the role's own words.
+pub fn found_group(role: Role, settings: &Settings, secret: &ClusterSecret, env: &Env) -> Result<(), Error> {
+    let made = match role {
+        Role::Om(_) => ozone_om::init(&settings.om, secret, env),
+        Role::Scm(_) => ozone_scm::init(&settings.scm, secret, env),
+        Role::Datanode(_) | Role::S3g | Role::Httpfs => {
+            Err(ozone_common::Error::invalid("it belongs to no group that could be founded"))
+        }
+    };
+    made.map_err(|error| Error::role(role.to_string(), error.message))
+}
+
+/// Prepares a manager's empty folder without founding a second group. Returns a sentence for the admin.
+///
+/// # Errors
+/// A role that has no group, or [`Error::Role`] in the role's own words.
+pub async fn init_member(
+    role: Role,
+    settings: &Settings,
+    secret: &ClusterSecret,
+    env: &Env,
+    force: bool,
+) -> Result<String, Error> {
+    let founding = match force {
+        true => Founding::Forced,
+        false if is_group_known(role, settings, secret, env).await? => Founding::Forbidden,
+        false => Founding::Allowed,
+    };
+    let made = match role {
+        Role::Om(_) => ozone_om::init_member(&settings.om, secret, env, founding).await,
+        Role::Scm(_) => ozone_scm::init_member(&settings.scm, secret, env, founding).await,
+        _ => Err(ozone_common::Error::invalid("it belongs to no group that could be founded")),
+    };
+    made.map_err(|error| Error::role(role.to_string(), error.message))
+}
+
+/// Makes a stopped manager the only voter of its group. Returns a sentence for the admin.
+///
+/// # Errors
+/// A role that has no group, or [`Error::Role`] in the role's own words.
+pub async fn recover_group(
+    role: Role,
+    settings: &Settings,
+    secret: &ClusterSecret,
+    env: &Env,
+) -> Result<String, Error> {
+    let made = match role {
+        Role::Om(_) => ozone_om::recover(&settings.om, secret, env).await,
+        Role::Scm(_) => ozone_scm::recover(&settings.scm, secret, env).await,
+        _ => Err(ozone_common::Error::invalid("it belongs to no group that could be recovered")),
+    };
+    made.map_err(|error| Error::role(role.to_string(), error.message))
+}
+
+/// Fills the key-space manager of these settings, which must not run, with many keys.
+///
+/// # Errors
+/// [`Error::Role`] in the role's own words; the state is as before then.
+pub async fn fill_om(settings: &Settings, secret: &ClusterSecret, env: &Env, fill: Fill<'_>) -> Result<(), Error> {
+    let filled = ozone_om::bulk::fill(&settings.om, secret, env, fill).await;
+    filled.map_err(|error| Error::role(Role::Om(1).to_string(), error.message))
+}
+
+/// Returns whether the other manager holds a mark of this manager's group. One that does not answer holds none.
+async fn is_group_known(role: Role, settings: &Settings, secret: &ClusterSecret, env: &Env) -> Result<bool, Error> {
+    let oms = if settings.om.members.is_empty() { &settings.client.om_addresses } else { &settings.om.members };
+    // With the secret, a manager of another cluster at one of these addresses is not taken for ours.
+    let config = Config::new(oms.clone(), Identity::Gateway(secret.clone()));
+    let config = Config { scm_addresses: settings.om.scm_addresses.clone(), ..config };
+    let client = Client::connect(config, env.clone()).map_err(|error| Error::role("client", error))?;
+    let context = CallContext::new("ozone-init", None, PROBE_TIMEOUT);
+    let known = match (role, client.scm()) {
+        (Role::Om(_), Ok(scm)) => scm.rollback_status(&context, RollbackStatus {}).await.map(|scm| scm.knows_om),
+        (Role::Scm(_), _) => client.rollback_status(&context, om::RollbackStatus {}).await.map(|om| om.knows_scm),
+        _ => Ok(false),
+    };
+    client.shutdown().await;
+    Ok(known.unwrap_or(false))
+}

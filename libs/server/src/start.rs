@@ -1,0 +1,65 @@
+//! Starts a role in this process.
+
+use std::path::Path;
+
+use futures::future::BoxFuture;
+use ozone_common::env::Env;
+use ozone_common::peer::ClusterSecret;
+use tokio_util::sync::CancellationToken;
+
+use crate::permissions::{data_directories, restrict_or_warn};
+use crate::{Error, Role, Settings};
+
+type Join = BoxFuture<'static, Result<(), ozone_common::Error>>;
+
+/// Starts one role on this runtime, with its own section of the settings. The future that comes back ends when the role has.
+///
+/// # Errors
+/// [`Error::Role`] in the role's own words.
+pub async fn start_role(
+    role: Role,
+    settings: Settings,
+    secret: ClusterSecret,
+    env: Env,
+    stop: CancellationToken,
+) -> Result<Join, Error> {
+    let wrong = |error: ozone_common::Error| Error::role(role.to_string(), error.message);
+    let directories = data_directories(role, &settings);
+    let ended: Join = match role {
+        Role::Om(_) => {
+            let handle = ozone_om::start(settings.om, secret, env, stop).await.map_err(wrong)?;
+            Box::pin(handle.join())
+        }
+        Role::Scm(_) => {
+            let handle = ozone_scm::start(settings.scm, secret, env, stop).await.map_err(wrong)?;
+            Box::pin(handle.join())
+        }
+        Role::Datanode(_) => {
+            let handle = ozone_datanode::start(settings.datanode, secret, env, stop).await.map_err(wrong)?;
+            Box::pin(handle.join())
+        }
+        Role::S3g => {
+            let handle = ozone_s3_gateway::start(settings.s3, secret, env, stop).await.map_err(wrong)?;
+            Box::pin(handle.join())
+        }
+        Role::Httpfs => {
+            let handle = ozone_fs_gateway::start(settings.fs, secret, env, stop).await.map_err(wrong)?;
+            Box::pin(handle.join())
+        }
+    };
+    // ORDER: after the role accepted its directories, so that a mistyped path is left alone. The role does not wait,
+    // because a volume may be large or its disk may hang.
+    tokio::task::spawn_blocking(move || {
+        for (directory, _) in directories.iter().filter(|(directory, identity)| directory.join(identity).exists()) {
+            restrict_or_warn(directory);
+        }
+    });
+    Ok(ended)
+}
+
+impl Settings {
+    /// Returns the settings with which `role` starts in the development cluster whose directory is `home`.
+    pub fn for_dev_role(&self, role: Role, home: &Path) -> Self {
+        self.of(role, home)
+    }
+}
