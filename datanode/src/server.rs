@@ -8,7 +8,8 @@ use ozone_common::id::DatanodeId;
 use ozone_common::peer::ClusterSecret;
 use ozone_common::{Error, Result};
 use ozone_rpc::data::{DataServerConfig, serve};
-use ozone_rpc::{listener, status_http};
+use ozone_rpc::startup::{Listeners, track_status_server, wait_for_shutdown};
+use ozone_rpc::status_http;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -55,10 +56,8 @@ impl Handle {
     /// # Errors
     /// Where the store could not be closed in order. Nothing acknowledged is lost by that.
     pub async fn join(self) -> Result<()> {
-        self.shutdown.cancelled().await;
         // ORDER: requests and commands in progress have their answers before the store stops.
-        self.tasks.close();
-        self.tasks.wait().await;
+        wait_for_shutdown(&self.shutdown, &self.tasks).await;
         let closing = tokio::task::spawn_blocking(move || self.store.close());
         closing.await.map_err(|error| Error::internal(format!("closing the store: {error}")))
     }
@@ -72,9 +71,8 @@ pub async fn start(config: Config, secret: ClusterSecret, env: Env, shutdown: Ca
     config.validate()?;
     ozone_common::telemetry::install_metrics();
     // ORDER: ports first, so that a second start on the same settings touches no folder.
-    let data = listener::bind(&config.data_bind, config.security_enabled).await?;
-    let http = listener::bind(&config.http_bind, config.security_enabled).await?;
-    let (data_address, http_address) = (listener::local_address(&data)?, listener::local_address(&http)?);
+    let listeners = Listeners::bind(&config.data_bind, &config.http_bind, config.security_enabled).await?;
+    let (data_address, http_address) = listeners.addresses()?;
     let opening = {
         let (config, env) = (config.clone(), env.clone());
         tokio::task::spawn_blocking(move || open(&config, secret.cluster, &env).map(|opened| (opened, secret)))
@@ -97,7 +95,7 @@ pub async fn start(config: Config, secret: ClusterSecret, env: Env, shutdown: Ca
     transport.queued_bytes_max = config.queued_per_connection.as_usize();
     transport.idle_timeout = config.idle_timeout.duration();
     transport.local = config.local;
-    tasks.spawn(serve(data, transport, Arc::new(service), shutdown.clone()));
+    tasks.spawn(serve(listeners.service, transport, Arc::new(service), shutdown.clone()));
 
     let host = if config.host.is_empty() { data_address.ip().to_string() } else { config.host.clone() };
     let mut incarnation = [0; 16];
@@ -112,12 +110,8 @@ pub async fn start(config: Config, secret: ClusterSecret, env: Env, shutdown: Ca
     for address in config.scm_addresses {
         tasks.spawn(reporter.clone().run(address, shutdown.clone()));
     }
-    let status = status_http::serve(http, ready(reporter, store.clone()), shutdown.clone());
-    tasks.spawn(async move {
-        if let Err(error) = status.await {
-            tracing::error!(%error, "the datanode's status server failed");
-        }
-    });
+    let status = status_http::serve(listeners.status, ready(reporter, store.clone()), shutdown.clone());
+    track_status_server("datanode", &tasks, status);
     tracing::info!(%data_address, %http_address, %datanode, cluster = %secret.cluster, "datanode serves");
     Ok(Handle { data_address, http_address, datanode, store, tasks, shutdown })
 }

@@ -1,6 +1,5 @@
 //! Puts an OM together: listeners, service, loops; and takes it down in order.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::FutureExt;
@@ -14,10 +13,10 @@ use ozone_consensus::network::{self, Member, MemberConfig, Service};
 use ozone_kvstore::rocks::{Memory, RocksOptions};
 use ozone_proto::consensus::v1::members_server::MembersServer;
 use ozone_rpc::session::{SessionConfig, service};
+use ozone_rpc::startup::{Listeners, spawn_grpc_server, track_status_server};
 use ozone_rpc::{channel, grpc, listener, status_http};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use crate::background::{Wakers, grant_expiry, housekeeping, key_purge, lifecycle, notify, reclaim, time};
 use crate::blocks::scm_client::{Scm, ScmClient};
@@ -28,62 +27,12 @@ use crate::rollback;
 use crate::service::Om;
 use crate::tables::{LAYOUT, TABLES};
 
+pub use ozone_rpc::startup::ManagerHandle as Handle;
+
 /// What sessions' proofs are bound to.
 const SESSIONS: &str = "om.Sessions";
 /// What proofs of members of the group are bound to.
 const MEMBERS: &str = "om.Members";
-
-/// A running OM.
-pub struct Handle {
-    rpc_address: SocketAddr,
-    http_address: SocketAddr,
-    tasks: TaskTracker,
-    shutdown: CancellationToken,
-    close: Option<BoxFuture<'static, Result<(), Error>>>,
-}
-
-impl Handle {
-    /// Where clients and gateways reach it.
-    pub const fn rpc_address(&self) -> SocketAddr {
-        self.rpc_address
-    }
-
-    /// Where metrics and health are.
-    pub const fn http_address(&self) -> SocketAddr {
-        self.http_address
-    }
-
-    /// Returns when all has ended: after the token given to the start was cancelled, or when a server failed.
-    ///
-    /// # Errors
-    /// Where the state could not be closed in order. Nothing acknowledged is lost by that.
-    pub async fn join(mut self) -> Result<(), Error> {
-        self.shutdown.cancelled().await;
-        self.tasks.close();
-        self.tasks.wait().await;
-        match self.close.take() {
-            Some(close) => close.await,
-            None => Ok(()),
-        }
-    }
-}
-
-/// The ports, taken before anything on disk is touched.
-pub(crate) struct Listeners {
-    rpc: TcpListener,
-    http: TcpListener,
-}
-
-impl Listeners {
-    /// # Errors
-    /// An address that cannot be bound.
-    pub async fn bind(config: &Config) -> Result<Self, Error> {
-        Ok(Self {
-            rpc: listener::bind(&config.rpc_bind, config.security_enabled).await?,
-            http: listener::bind(&config.http_bind, config.security_enabled).await?,
-        })
-    }
-}
 
 /// Makes the folder of a new group's first member; leaves one that is a member's already as it is. Others join it ([`Config::beginning`]).
 ///
@@ -133,12 +82,13 @@ pub async fn start(
     }
     // ORDER: before anything that counts takes its handles.
     install_metrics();
-    let listeners = Listeners::bind(&config).await?;
+    let listeners = Listeners::bind(&config.rpc_bind, &config.http_bind, config.security_enabled).await?;
     let scm = Arc::new(ScmClient::connect(config.scm_addresses.clone(), secret.clone(), env.clone())?);
     let wakers = Arc::new(Wakers::default());
-    let address = listener::local_address(&listeners.rpc)?.to_string();
+    let address = listener::local_address(&listeners.service)?.to_string();
     let member =
-        open_member_on(Some(&listeners.rpc), &config, address, &secret, &env, wakers.clone(), shutdown.clone()).await?;
+        open_member_on(Some(&listeners.service), &config, address, &secret, &env, wakers.clone(), shutdown.clone())
+            .await?;
     let (group, close) = (member.group.clone(), member.close().boxed());
     let (serving, members) = (group.clone(), Some(member.service));
     let started = serve(config, secret, env, listeners, members, serving, scm, wakers, Some(close), shutdown).await;
@@ -223,20 +173,13 @@ pub(crate) async fn serve<L: Log>(
     close: Option<BoxFuture<'static, Result<(), Error>>>,
     shutdown: CancellationToken,
 ) -> Result<Handle, Error> {
-    let Listeners { rpc, http } = listeners;
-    let (rpc_address, http_address) = (listener::local_address(&rpc)?, listener::local_address(&http)?);
+    let (rpc_address, http_address) = listeners.addresses()?;
     let mut sessions = SessionConfig::new(SESSIONS, PeerRole::Om, secret.clone(), env.clone(), shutdown.clone());
     sessions.allow_clients = !config.security_enabled;
     let om = Arc::new(Om::new(log, config, secret.cluster, secret.token_key(), env, scm));
     let tasks = om.tasks.clone();
     let routes = members.into_iter().fold(grpc::Routes::new(service(sessions, om.clone())), grpc::Routes::add_service);
-    let stop = shutdown.clone();
-    tasks.spawn(async move {
-        if let Err(error) = grpc::serve(rpc, channel::server(), routes, grpc::Limits::default(), stop.clone()).await {
-            tracing::error!(%error, "the OM's server failed; stopping");
-            stop.cancel();
-        }
-    });
+    spawn_grpc_server("OM", &tasks, listeners.service, channel::server(), routes, shutdown.clone());
     tasks.spawn(rollback::run_loop(om.clone(), shutdown.clone()));
     tasks.spawn(key_purge::run_loop(om.clone(), wakers.clone(), shutdown.clone()));
     tasks.spawn(reclaim::run_loop(om.clone(), wakers.clone(), shutdown.clone()));
@@ -248,14 +191,10 @@ pub(crate) async fn serve<L: Log>(
     let cluster = om.cluster;
     let group = om.clone();
     let warnings = Arc::new(move || group.log.problems().warnings);
-    let status = status_http::serve_with_warnings(http, ready(om), warnings, shutdown.clone());
-    tasks.spawn(async move {
-        if let Err(error) = status.await {
-            tracing::error!(%error, "the OM's status server failed");
-        }
-    });
+    let status = status_http::serve_with_warnings(listeners.status, ready(om), warnings, shutdown.clone());
+    track_status_server("OM", &tasks, status);
     tracing::info!(%rpc_address, %http_address, %cluster, "OM serves");
-    Ok(Handle { rpc_address, http_address, tasks, shutdown, close })
+    Ok(Handle::new(rpc_address, http_address, tasks, shutdown, close))
 }
 
 /// Ready: leads, or follows a leader.

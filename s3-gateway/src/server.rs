@@ -11,6 +11,7 @@ use ozone_common::env::Env;
 use ozone_common::peer::ClusterSecret;
 use ozone_common::telemetry::install_metrics;
 use ozone_rpc::listener;
+use ozone_rpc::startup::wait_for_shutdown;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -59,9 +60,7 @@ impl Handle {
     /// # Errors
     /// None today; the form is that of every role.
     pub async fn join(self) -> Result<(), Error> {
-        self.shutdown.cancelled().await;
-        self.tasks.close();
-        self.tasks.wait().await;
+        wait_for_shutdown(&self.shutdown, &self.tasks).await;
         self.gateway.http2_requests.join().await;
         self.gateway.drain.join().await;
         self.gateway.client.shutdown().await;

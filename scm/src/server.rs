@@ -1,6 +1,5 @@
 //! Starts the SCM's listeners, services and background loops, and shuts them down in order.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ozone_common::env::Env;
@@ -13,6 +12,7 @@ use ozone_proto::consensus::v1::members_server::MembersServer;
 use ozone_proto::scm::v1::heartbeats_server::HeartbeatsServer;
 use ozone_rpc::session::hello::Doorkeeper;
 use ozone_rpc::session::{SessionConfig, service};
+use ozone_rpc::startup::{Listeners, spawn_grpc_server, track_status_server};
 use ozone_rpc::{channel, grpc, listener, status_http};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -29,65 +29,12 @@ use crate::service::calls::Calls;
 use crate::service::heartbeat::{self, HeartbeatService};
 use crate::tables::{LAYOUT, TABLES};
 
+pub use ozone_rpc::startup::ManagerHandle as Handle;
+
 /// The service name that the MAC of a session handshake is bound to.
 const SESSIONS: &str = "scm.Sessions";
 /// The service name that the MAC of a handshake between group members is bound to.
 const MEMBERS: &str = "scm.Members";
-
-/// A running SCM.
-pub struct Handle {
-    rpc_address: SocketAddr,
-    http_address: SocketAddr,
-    tasks: TaskTracker,
-    shutdown: CancellationToken,
-    close: Option<futures::future::BoxFuture<'static, Result<()>>>,
-}
-
-impl Handle {
-    /// Returns the address at which the OM, datanodes and admins reach the SCM.
-    pub const fn rpc_address(&self) -> SocketAddr {
-        self.rpc_address
-    }
-
-    /// Returns the address of the metrics and health endpoints.
-    pub const fn http_address(&self) -> SocketAddr {
-        self.http_address
-    }
-
-    /// Waits until the SCM has shut down. It shuts down when the token passed to [`start`] is canceled, or when its
-    /// gRPC server fails.
-    ///
-    /// # Errors
-    /// Fails if the state could not be closed cleanly. No acknowledged change is lost in that case.
-    pub async fn join(mut self) -> Result<()> {
-        self.shutdown.cancelled().await;
-        self.tasks.close();
-        self.tasks.wait().await;
-        match self.close.take() {
-            Some(close) => close.await,
-            None => Ok(()),
-        }
-    }
-}
-
-/// The SCM's listening sockets. They are bound before anything on disk is changed.
-pub(crate) struct Listeners {
-    rpc: TcpListener,
-    http: TcpListener,
-}
-
-impl Listeners {
-    /// Binds the gRPC and HTTP addresses.
-    ///
-    /// # Errors
-    /// Fails if an address cannot be bound.
-    pub async fn bind(config: &Config) -> Result<Self> {
-        Ok(Self {
-            rpc: listener::bind(&config.rpc_bind, config.security_enabled).await?,
-            http: listener::bind(&config.http_bind, config.security_enabled).await?,
-        })
-    }
-}
 
 /// Initializes the data directory of a new group's first member. A directory that already belongs to a member is left
 /// unchanged. Further members join the group instead (see [`Config::beginning`]).
@@ -140,11 +87,11 @@ pub(crate) async fn open(
     config.validate()?;
     // ORDER: install the metrics recorder before any code looks up its metric handles.
     ozone_common::telemetry::install_metrics();
-    let listeners = Listeners::bind(&config).await?;
+    let listeners = Listeners::bind(&config.rpc_bind, &config.http_bind, config.security_enabled).await?;
     let wakeups = Arc::new(Wakeups::default());
-    let address = listener::local_address(&listeners.rpc)?.to_string();
+    let address = listener::local_address(&listeners.service)?.to_string();
     let member =
-        open_member_on(Some(&listeners.rpc), &config, address, &secret, &env, wakeups.clone(), shutdown.clone())
+        open_member_on(Some(&listeners.service), &config, address, &secret, &env, wakeups.clone(), shutdown.clone())
             .await?;
     let (group, close) = (member.group.clone(), Box::pin(member.close()));
     let (log, members) = (Arc::new(group.clone()), Some(member.service));
@@ -223,8 +170,7 @@ pub(crate) async fn serve(
     close: Option<futures::future::BoxFuture<'static, Result<()>>>,
     shutdown: CancellationToken,
 ) -> Result<(Handle, Arc<Scm>)> {
-    let Listeners { rpc, http } = listeners;
-    let (rpc_address, http_address) = (listener::local_address(&rpc)?, listener::local_address(&http)?);
+    let (rpc_address, http_address) = listeners.addresses()?;
     let scm = Scm::new(config, secret.cluster, env.clone(), log, wakeups)?;
     leading::look(&scm).await;
     let tasks = TaskTracker::new();
@@ -243,15 +189,7 @@ pub(crate) async fn serve(
             .max_encoding_message_size(ozone_common::limits::RPC_MESSAGE_MAX),
     );
     let routes = members.into_iter().fold(routes, grpc::Routes::add_service);
-    let stop = shutdown.clone();
-    tasks.spawn(async move {
-        if let Err(error) =
-            grpc::serve(rpc, channel::server_of_many(), routes, grpc::Limits::default(), stop.clone()).await
-        {
-            tracing::error!(%error, "the SCM's gRPC server failed; shutting down");
-            stop.cancel();
-        }
-    });
+    spawn_grpc_server("SCM", &tasks, listeners.service, channel::server_of_many(), routes, shutdown.clone());
     tasks.spawn(leading::run(scm.clone(), shutdown.clone()));
     tasks.spawn(rollback::monitor::run(scm.clone(), shutdown.clone()));
     tasks.spawn(closer::run(scm.clone(), shutdown.clone()));
@@ -260,14 +198,11 @@ pub(crate) async fn serve(
     tasks.spawn(packer::run(scm.clone(), shutdown.clone()));
     tasks.spawn(refill::run(scm.clone(), shutdown.clone()));
     tasks.spawn(topology::run(scm.clone(), shutdown.clone()));
-    let status = status_http::serve_with_warnings(http, ready(scm.clone()), warnings(scm.clone()), shutdown.clone());
-    tasks.spawn(async move {
-        if let Err(error) = status.await {
-            tracing::error!(%error, "the SCM's HTTP status server failed; metrics and health checks are unavailable");
-        }
-    });
+    let status =
+        status_http::serve_with_warnings(listeners.status, ready(scm.clone()), warnings(scm.clone()), shutdown.clone());
+    track_status_server("SCM", &tasks, status);
     tracing::info!(%rpc_address, %http_address, cluster = %scm.cluster, "SCM started");
-    Ok((Handle { rpc_address, http_address, tasks, shutdown, close }, scm))
+    Ok((Handle::new(rpc_address, http_address, tasks, shutdown, close), scm))
 }
 
 /// Returns the check for problems with the group or the stored data. These do not make the SCM unready, because the SCM

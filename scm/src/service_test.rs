@@ -14,6 +14,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::mem::MemStore;
 use ozone_proto::scm::v1::{self as wire, NodeReport, ReplicaState, node_command, scm_request, scm_response};
 use ozone_rpc::session::Identity;
+use ozone_rpc::startup::Listeners;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
@@ -42,7 +43,7 @@ async fn start(config: Config, store: Option<MemStore>) -> Running {
     };
     let store = log.mem_store();
     let shutdown = CancellationToken::new();
-    let listeners = server::Listeners::bind(&config).await.unwrap();
+    let listeners = Listeners::bind(&config.rpc_bind, &config.http_bind, config.security_enabled).await.unwrap();
     let (log, stop) = (Arc::new(log), shutdown.clone());
     let served = server::serve(config, secret(), Env::system(), listeners, None, log, wakeups, None, stop);
     let (handle, scm) = served.await.unwrap();

@@ -7,6 +7,7 @@
 //! - [`pacing`]: keeps the buffers of a slow client's connection small.
 //! - [`socket`]: what TCP connections for payload are set to.
 //! - [`stall`]: an end to clients that take nothing of what is sent to them.
+//! - [`startup`]: the startup and shutdown steps that the roles share.
 //! - [`status`]: our errors as gRPC statuses.
 //! - [`status_http`]: metrics and health over HTTP.
 //! - [`webhook`], [`kafka`]: telling an HTTP server, or a topic of Kafka, of something.
@@ -23,6 +24,7 @@ pub mod pacing;
 pub mod session;
 pub mod socket;
 pub mod stall;
+pub mod startup;
 pub mod status;
 pub mod status_http;
 pub mod webhook;

@@ -15,6 +15,7 @@ use ozone_proto::common::v1::{Block, BlockRange};
 use ozone_proto::om::v1::{self as om, OmRequest, OmResponse, om_request::Op, om_response::Op as Reply};
 use ozone_proto::scm::v1::scm_request;
 use ozone_rpc::session::{IncomingCall, Peer};
+use ozone_rpc::startup::Listeners;
 use prost::Message;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -724,7 +725,7 @@ async fn serves_over_a_real_connection_and_ends_when_told() {
     let log = LocalLog::new(env.clock.clone(), settings, wakers.clone());
     let shutdown = CancellationToken::new();
     let scm = Arc::new(FakeScm::new(100));
-    let listeners = crate::server::Listeners::bind(&config).await.unwrap();
+    let listeners = Listeners::bind(&config.rpc_bind, &config.http_bind, config.security_enabled).await.unwrap();
     let (secret2, env2) = (secret.clone(), env.clone());
     let handle = crate::server::serve(config, secret2, env2, listeners, None, log, scm, wakers, None, shutdown.clone());
     let handle = handle.await.unwrap();

@@ -11,6 +11,7 @@ use ozone_kvstore::{Batch, Store};
 use ozone_proto::consensus::v1::LogMark;
 use ozone_proto::scm::v1::{self as wire, NodeReport, node_command, scm_request, scm_response};
 use ozone_rpc::session::Identity;
+use ozone_rpc::startup::Listeners;
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::Streaming;
@@ -43,7 +44,7 @@ impl Fixture {
     async fn start(store: MemStore) -> Self {
         let (wakeups, shutdown) = (Arc::new(Wakeups::default()), CancellationToken::new());
         let (log, config) = (Arc::new(LocalLog::over(store, wakeups.clone())), config());
-        let listeners = server::Listeners::bind(&config).await.unwrap();
+        let listeners = Listeners::bind(&config.rpc_bind, &config.http_bind, config.security_enabled).await.unwrap();
         let served =
             server::serve(config, secret(), Env::system(), listeners, None, log, wakeups, None, shutdown.clone());
         let (handle, scm) = served.await.unwrap();
