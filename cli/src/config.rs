@@ -42,7 +42,7 @@ const DEFINITIONS: [Definition<'static>; 14] = [
     Definition {
         section: "telemetry",
         name: "TelemetryConfig",
-        source: include_str!("../../libs/common/src/telemetry/log.rs"),
+        source: include_str!("../../libs/telemetry/src/log.rs"),
     },
     Definition { section: "om", name: "Config", source: include_str!("../../om/src/config.rs") },
     Definition { section: "scm", name: "Config", source: include_str!("../../scm/src/config.rs") },

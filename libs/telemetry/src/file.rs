@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 // LIMIT: bytes of one file.
 const FILE_LENGTH_MAX: u64 = 64 << 20;
 
-pub(super) struct RotatingFile {
+/// An append-only file that is rotated when it reaches 64 MiB.
+pub struct RotatingFile {
     path: PathBuf,
     file: File,
     length: u64,
@@ -18,7 +19,11 @@ pub(super) struct RotatingFile {
 }
 
 impl RotatingFile {
-    pub(super) fn open(path: &Path, rotated_max: u32) -> io::Result<Self> {
+    /// Opens or creates the file at `path`. Rotation keeps at most `rotated_max` older files, and at least one.
+    ///
+    /// # Errors
+    /// Fails if the file or its directory cannot be created or opened.
+    pub fn open(path: &Path, rotated_max: u32) -> io::Result<Self> {
         Self::with_limit(path, FILE_LENGTH_MAX, rotated_max)
     }
 
@@ -29,7 +34,7 @@ impl RotatingFile {
     }
 
     /// Appends whole lines.
-    pub(super) fn append(&mut self, lines: &[u8]) -> io::Result<()> {
+    pub(crate) fn append(&mut self, lines: &[u8]) -> io::Result<()> {
         if self.length > 0 && self.length + lines.len() as u64 > self.length_max {
             self.rotate()?;
         }

@@ -9,8 +9,7 @@ use serde::{Deserialize, Serialize};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 
-use super::audit;
-use super::file::RotatingFile;
+use crate::{RotatingFile, audit_file};
 
 /// The section `telemetry`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,12 +84,12 @@ pub fn init(config: &TelemetryConfig) -> Result<(), TelemetryError> {
     let logs = tracing_subscriber::fmt().with_env_filter(parsed).with_writer(sink).with_ansi(false).finish();
     tracing::subscriber::set_global_default(logs).map_err(|_| TelemetryError::Twice)?;
     if let Some(file) = audit_file {
-        audit::start_file(file);
+        audit_file::start(file);
     }
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         tracing::error!(panic = %panic, "a thread panicked");
-        audit::flush_audit();
+        audit_file::flush_audit();
         default_hook(panic);
     }));
     Ok(())

@@ -2,12 +2,12 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::env::{Clock, SystemClock};
+use rustix::time::{ClockId, clock_gettime};
 
 /// Lets one message through per interval and counts what it held back.
 ///
 /// ```
-/// use ozone_common::telemetry::RateLimit;
+/// use ozone_telemetry::RateLimit;
 /// static LIMIT: RateLimit = RateLimit::every_ms(10_000);
 /// if let Some(held_back) = LIMIT.pass() {
 ///     tracing::warn!(held_back, "peer does not answer");
@@ -29,7 +29,8 @@ impl RateLimit {
 
     /// Whether a message may pass now: `Some` with the number of those held back since the last that did.
     pub fn pass(&self) -> Option<u64> {
-        self.pass_at(SystemClock.boot().as_millis() as u64)
+        let boot = clock_gettime(ClockId::Boottime);
+        self.pass_at(boot.tv_sec as u64 * 1000 + boot.tv_nsec as u64 / 1_000_000)
     }
 
     fn pass_at(&self, now_ms: u64) -> Option<u64> {

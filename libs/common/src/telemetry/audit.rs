@@ -5,27 +5,14 @@
 //! 2026-01-31T12:00:00.001Z role=s3g user=- op=PUT_OBJECT resource="/photos/a b" result=UNAUTHENTICATED reason="the …" request_id=…
 //! ```
 //! Values that hold anything but plain characters are quoted and escaped, so that no name can forge a line.
-//!
-//! With a file, callers put lines into a bounded buffer that a thread writes within [`WRITE_DELAY`]; where the buffer is
-//! full the caller writes itself, so that the trail slows changes down rather than losing a line. Lines of the last moment
-//! before a kill -9 may be lost.
 
 use std::fmt::{self, Write as _};
-use std::sync::OnceLock;
-use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
+use ozone_telemetry::audit_file;
 
-use super::RateLimit;
-use super::file::RotatingFile;
 use crate::Error;
 use crate::env::{Clock, SystemClock};
 use crate::time::Utc;
-
-/// How long a line may wait in memory.
-const WRITE_DELAY: Duration = Duration::from_millis(100);
-// LIMIT: bytes that wait in memory.
-const BUFFER_MAX: usize = 1 << 20;
 
 /// How an operation ended.
 #[derive(Clone, Copy, Debug)]
@@ -62,14 +49,6 @@ pub struct Record<'a> {
     pub request_id: &'a str,
 }
 
-struct Trail {
-    buffer: Mutex<Vec<u8>>,
-    filled: Condvar,
-    file: Mutex<RotatingFile>,
-}
-
-static TRAIL: OnceLock<Trail> = OnceLock::new();
-
 /// Writes one line: to the audit file where there is one, and to the tracing target `audit` where that is enabled.
 pub fn audit(record: &Record<'_>) {
     if tracing::enabled!(target: "audit", tracing::Level::INFO) {
@@ -80,66 +59,11 @@ pub fn audit(record: &Record<'_>) {
             result, reason, request_id = record.request_id
         );
     }
-    if let Some(trail) = TRAIL.get() {
+    audit_file::append(|| {
         let mut line = String::with_capacity(192);
         record.write(&mut line, SystemClock.now_ms());
-        let mut buffer = trail.buffer.lock();
-        if buffer.is_empty() {
-            trail.filled.notify_one();
-        }
-        buffer.extend_from_slice(line.as_bytes());
-        let full = buffer.len() >= BUFFER_MAX;
-        drop(buffer);
-        if full {
-            trail.write_out();
-        }
-    }
-}
-
-/// Writes what still waits in memory; for the end of a process.
-pub fn flush_audit() {
-    if let Some(trail) = TRAIL.get() {
-        trail.write_out();
-    }
-}
-
-pub(super) fn start_file(file: RotatingFile) {
-    let trail = Trail { buffer: Mutex::default(), filled: Condvar::new(), file: Mutex::new(file) };
-    if TRAIL.set(trail).is_err() {
-        return; // `init` runs once
-    }
-    let started = std::thread::Builder::new().name("audit".into()).stack_size(128 << 10).spawn(|| {
-        let trail = TRAIL.get().expect("it was set before this thread was started");
-        loop {
-            let mut buffer = trail.buffer.lock();
-            while buffer.is_empty() {
-                trail.filled.wait(&mut buffer);
-            }
-            drop(buffer);
-            std::thread::sleep(WRITE_DELAY);
-            trail.write_out();
-        }
+        line
     });
-    if let Err(error) = started {
-        tracing::error!(%error, "no thread for the audit trail; lines wait until the buffer is full");
-    }
-}
-
-impl Trail {
-    fn write_out(&self) {
-        // ORDER: the file's lock is taken first, so that buffers reach the file in the order in which they were filled.
-        let mut file = self.file.lock();
-        let lines = std::mem::take(&mut *self.buffer.lock());
-        if lines.is_empty() {
-            return;
-        }
-        if let Err(error) = file.append(&lines) {
-            static LIMIT: RateLimit = RateLimit::every_ms(10_000);
-            if let Some(held_back) = LIMIT.pass() {
-                tracing::error!(%error, held_back, lines = %String::from_utf8_lossy(&lines), "cannot write the audit trail");
-            }
-        }
-    }
 }
 
 impl Record<'_> {
@@ -195,6 +119,10 @@ fn write_field(line: &mut String, name: &str, value: &dyn fmt::Display) {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use ozone_telemetry::{RotatingFile, flush_audit};
+
     use super::*;
 
     fn check(record: &Record<'_>, expected: &str) {
@@ -233,7 +161,7 @@ mod tests {
     fn lines_reach_the_file_soon_and_in_order() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("audit.log");
-        start_file(RotatingFile::open(&path, 4).unwrap());
+        audit_file::start(RotatingFile::open(&path, 4).unwrap());
         let write = |n: u32| {
             let (resource, outcome) = (format!("/{n}"), Outcome::Success);
             audit(&Record { role: "om", who: "u", op: "TEST", resource: &resource, outcome, request_id: "r" });

@@ -1,15 +1,11 @@
-//! What a process tells about itself: logs, the audit trail, metrics.
+//! Audit records, and re-exports of the logging and metrics API of [`ozone_telemetry`].
 //!
-//! Logs are for operators (structured, filtered as `RUST_LOG` does). The audit trail is one line per change and per
-//! denial, apart from the logs. Metrics are counted through the `metrics` crate and rendered on demand.
+//! The audit trail has one line per change and per denial, separate from the logs. Its record is defined here because
+//! it contains an [`Error`](crate::Error).
 
 mod audit;
-mod file;
-mod log;
-mod metrics;
-mod rate;
 
-pub use audit::{Outcome, Record, audit, flush_audit};
-pub use log::{TelemetryConfig, TelemetryError, init};
-pub use metrics::{install_metrics, render_metrics};
-pub use rate::RateLimit;
+pub use audit::{Outcome, Record, audit};
+pub use ozone_telemetry::{
+    RateLimit, TelemetryConfig, TelemetryError, flush_audit, init, install_metrics, render_metrics,
+};

@@ -5,7 +5,8 @@ use super::Metadata;
 /// Package, and the members of the workspace that it may depend on. Roles never import each other; gateways and tools
 /// reach data through the client only.
 const ALLOWED: &[(&str, &[&str])] = &[
-    ("ozone-common", &[]),
+    ("ozone-telemetry", &[]),
+    ("ozone-common", &["ozone-telemetry"]),
     ("ozone-proto", &["ozone-common"]),
     ("ozone-rpc", &["ozone-common", "ozone-proto"]),
     ("ozone-kvstore", &["ozone-common"]),

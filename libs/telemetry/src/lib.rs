@@ -1,0 +1,16 @@
+//! Logging setup, the metrics recorder and the audit file writer of a process.
+//!
+//! Logs are `tracing` events, filtered with the syntax of `RUST_LOG`. Metrics are recorded through the `metrics` crate
+//! and rendered on request. This crate imports no other crate of the workspace, so every crate can use it.
+
+pub mod audit_file;
+mod file;
+mod log;
+mod metrics;
+mod rate;
+
+pub use audit_file::flush_audit;
+pub use file::RotatingFile;
+pub use log::{TelemetryConfig, TelemetryError, init};
+pub use metrics::{install_metrics, render_metrics};
+pub use rate::RateLimit;
