@@ -21,7 +21,7 @@ use crate::config::Config;
 use crate::connection::{self, Stream};
 use crate::encryption::Keys;
 use crate::gateway::Gateway;
-use crate::op::twin::Twin;
+use crate::op::fake_backend::Twin;
 
 pub(crate) const LIMIT: Duration = Duration::from_secs(20);
 

@@ -27,6 +27,8 @@ mod cors;
 mod delete;
 #[cfg(test)]
 mod encryption_test;
+#[cfg(test)]
+pub(crate) mod fake_backend;
 mod get;
 #[cfg(test)]
 mod hostile_test;
@@ -55,8 +57,6 @@ mod settings;
 mod tagging;
 #[cfg(test)]
 mod test_support;
-#[cfg(test)]
-pub(crate) mod twin;
 mod version;
 mod website;
 

@@ -17,7 +17,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_iam::Policy;
 use ozone_md5::md5;
 
-use super::twin::Twin;
+use super::fake_backend::Twin;
 use super::{Admission, Request, serve};
 use crate::auth::{Account, Verified};
 use crate::body::{Body, Claims, ContentHash, HashHeader};
