@@ -11,6 +11,7 @@
 //! `core/` changes them. Its observations (datanode health, replicas and free space) are soft state, which is rebuilt
 //! from reports after every start. docs/internals/containers.md describes the life cycle of a container.
 
+#[cfg(feature = "test-util")]
 pub mod bulk;
 pub mod config;
 pub mod core;

@@ -132,6 +132,7 @@ pub(crate) fn member_config(config: &Config, address: String) -> MemberConfig {
 }
 
 /// Opens this SCM's Raft member and replays its log.
+#[cfg(feature = "test-util")]
 pub(crate) async fn open_member(
     config: &Config,
     address: String,

@@ -1,6 +1,6 @@
 //! Ordered tables under the replicated roles' state and the datanodes' block index.
 //!
-//! One trait, two implementations under one conformance suite ([`conformance`]): RocksDB ([`rocks`]) and a twin in memory
+//! One trait, two implementations under one conformance suite (`conformance`): RocksDB ([`rocks`]) and a twin in memory
 //! ([`mem`]) that can lose what was not flushed, for simulation.
 //!
 //! Durability: [`Store::write`] is atomic over all tables and volatile. There is no write-ahead log; the caller has one of its own
@@ -9,6 +9,7 @@
 //! agree on that prefix; so the position found in it tells from where to replay.
 
 pub mod batch;
+#[cfg(feature = "test-util")]
 pub mod conformance;
 pub mod mem;
 pub mod rocks;

@@ -6,6 +6,7 @@
 //! stops the member.
 
 pub mod command;
+#[cfg(test)]
 pub mod invariants;
 
 pub(crate) mod buckets;

@@ -1,9 +1,10 @@
 //! The replicated state machine, which computes the table changes of each command. The code is pure: it uses no clock,
 //! no randomness and no I/O other than reading the view.
 //!
-//! [`invariants`] lists the invariants by name. Property tests check them after every command.
+//! `invariants` lists the invariants by name. Property tests check them after every command.
 
 pub mod command;
+#[cfg(test)]
 pub mod invariants;
 
 mod allocate;

@@ -92,6 +92,7 @@ pub(super) fn check(slices: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
 }
 
 /// Refuses what the kernel would.
+#[cfg(feature = "test-util")]
 pub(super) fn check_read(buffer: &[u8], offset: u64) -> io::Result<()> {
     if buffer.as_ptr().align_offset(DIRECT_ALIGN) != 0 {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "a direct read into memory that begins at no page"));

@@ -1,18 +1,27 @@
 //! The seams to the outside world: clock, randomness, disk.
 //!
-//! Components take these by constructor. [`mem_disk::MemDisk`], [`ManualClock`] and [`SeededRng`] replace them in tests and
-//! simulation, where a crash may lose what was not synced.
+//! Components take these by constructor. With the `test-util` feature, `mem_disk::MemDisk`, `ManualClock` and
+//! `SeededRng` replace them in tests and simulation, where a crash may lose what was not synced.
 
 mod clock;
 mod direct;
 mod disk;
+#[cfg(feature = "test-util")]
+mod manual_clock;
+#[cfg(feature = "test-util")]
 pub mod mem_disk;
 mod rng;
+#[cfg(feature = "test-util")]
+mod seeded_rng;
 
-pub use clock::{Clock, ManualClock, SystemClock};
+pub use clock::{Clock, SystemClock};
 pub use direct::DIRECT_ALIGN;
 pub use disk::{Disk, DiskFile, FolderLock, RealDisk, Space};
-pub use rng::{Rng, SeededRng, SystemRng};
+#[cfg(feature = "test-util")]
+pub use manual_clock::ManualClock;
+pub use rng::{Rng, SystemRng};
+#[cfg(feature = "test-util")]
+pub use seeded_rng::SeededRng;
 
 use std::sync::Arc;
 

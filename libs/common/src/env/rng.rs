@@ -1,8 +1,4 @@
-//! Randomness: the system's for ids and secrets, a seeded one for simulation.
-
-use parking_lot::Mutex;
-use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+//! Randomness: the `Rng` trait and the system's source for ids and secrets.
 
 /// A source of random bytes.
 pub trait Rng: Send + Sync + 'static {
@@ -28,22 +24,5 @@ impl Rng for SystemRng {
     fn fill(&self, bytes: &mut [u8]) {
         use ring::rand::SecureRandom;
         ring::rand::SystemRandom::new().fill(bytes).expect("the system's random source does not fail once it is up");
-    }
-}
-
-/// Repeats itself for the same seed.
-#[derive(Debug)]
-pub struct SeededRng(Mutex<StdRng>);
-
-impl SeededRng {
-    /// Starts from a seed.
-    pub fn new(seed: u64) -> Self {
-        Self(Mutex::new(StdRng::seed_from_u64(seed)))
-    }
-}
-
-impl Rng for SeededRng {
-    fn fill(&self, bytes: &mut [u8]) {
-        self.0.lock().fill_bytes(bytes);
     }
 }

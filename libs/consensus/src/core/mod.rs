@@ -13,7 +13,7 @@
 //! and messages are batched when the driver takes the output, so all events of one iteration share one write, one sync
 //! and one message per follower.
 //!
-//! The core maintains these safety properties, which the simulator checks with [`invariants`] after each step:
+//! The core maintains these safety properties, which the simulator checks with `invariants` after each step:
 //! - Election safety: a term has at most one leader.
 //! - Log matching: if two logs contain an entry with the same index and term, they are identical up to that entry.
 //! - Leader completeness: a leader has every entry that was committed in an earlier term.
@@ -33,6 +33,7 @@ mod entry;
 mod error;
 mod follow;
 mod id;
+#[cfg(any(test, feature = "test-util"))]
 pub mod invariants;
 mod leader;
 mod log;

@@ -18,6 +18,7 @@ mod sessions;
 mod snapshots;
 mod standing;
 mod status;
+#[cfg(feature = "test-util")]
 pub mod stepped;
 mod time;
 

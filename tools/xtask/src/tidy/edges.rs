@@ -67,7 +67,8 @@ const ALL: &[&str] = &[
 
 pub(super) fn check(metadata: &Metadata) -> Vec<String> {
     let edges = metadata.members().flat_map(|package| {
-        let own = package.dependencies.iter().filter(|d| d.path.is_some());
+        // A package depends on itself to enable its `test-util` feature in its own tests.
+        let own = package.dependencies.iter().filter(|d| d.path.is_some() && d.name != package.name);
         let imports =
             own.filter(|d| !(d.name == FOR_TESTS && d.kind.as_deref() == Some("dev"))).map(|d| d.name.as_str());
         imports.map(|to| (package.name.as_str(), to)).chain([(package.name.as_str(), "")])

@@ -7,6 +7,7 @@ mod edges;
 mod lexer;
 mod licenses;
 mod sources;
+mod test_util;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -39,6 +40,8 @@ struct Dependency {
     path: Option<PathBuf>,
     /// `dev`, `build`, or absent.
     kind: Option<String>,
+    /// The features that the dependent package enables.
+    features: Vec<String>,
 }
 
 /// All findings, each one line.
@@ -50,7 +53,9 @@ pub fn run() -> Result<Vec<String>> {
     for member in metadata.members() {
         let manifest = std::fs::read_to_string(&member.manifest_path)
             .with_context(|| format!("read {}", member.manifest_path.display()))?;
-        findings.extend(sources::check_manifest(&relative(root, &member.manifest_path), &manifest));
+        let path = relative(root, &member.manifest_path);
+        findings.extend(sources::check_manifest(&path, &manifest));
+        findings.extend(member.dependencies.iter().filter_map(|dependency| test_util::check(&path, dependency)));
     }
     for path in tracked_files(root)? {
         match std::fs::read(root.join(&path)) {

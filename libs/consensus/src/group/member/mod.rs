@@ -54,6 +54,7 @@ pub(super) enum Keeper {
     /// On a thread of its own.
     Thread,
     /// In its turn: for simulation, where nothing may run beside.
+    #[cfg(any(test, feature = "test-util"))]
     InTurn,
 }
 
@@ -231,6 +232,7 @@ impl<E: Executor> Member<E> {
         }
     }
 
+    #[cfg(any(test, feature = "test-util"))]
     pub fn store(&self) -> &Arc<dyn Store> {
         &self.parts.store
     }
@@ -239,6 +241,7 @@ impl<E: Executor> Member<E> {
         &self.parts.folders
     }
 
+    #[cfg(feature = "test-util")]
     pub fn log(&self) -> &LogStore {
         &self.parts.log
     }

@@ -51,6 +51,7 @@ impl<E: Executor> Member<E> {
                 self.snapshot_thread = Some(started.map_err(StopReason::Thread)?);
                 Ok(())
             }
+            #[cfg(any(test, feature = "test-util"))]
             Keeper::InTurn => {
                 let taken = take();
                 self.parts.inbox.snapshot(taken);
