@@ -10,7 +10,7 @@ use ozone_common::limits::USER_LENGTH_MAX;
 
 use crate::config::Config;
 use crate::error::{Answer, Exception, Fault};
-use crate::gateway::Gateway;
+use crate::state::Gateway;
 
 /// Why a client is taken for its user.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -12,17 +12,13 @@ mod auth;
 mod config;
 mod data;
 mod error;
-mod gateway;
-mod inodes;
 mod namenode;
-mod recent;
-mod renames;
 mod rpc;
 #[cfg(test)]
 mod served_test;
 mod server;
+mod state;
 mod ticket;
-mod topology;
 mod webhdfs;
 
 /// Hadoop's messages.

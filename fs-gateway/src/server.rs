@@ -18,8 +18,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::config::Config;
-use crate::gateway::Gateway;
-use crate::{data, rpc, topology, webhdfs};
+use crate::state::{Gateway, topology};
+use crate::{data, rpc, webhdfs};
 
 /// What block tokens' key is derived for.
 const TICKET_PURPOSE: &[u8] = b"ozone hdfs block token v1";

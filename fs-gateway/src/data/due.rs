@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::gateway::is_hadoops;
+use crate::state::is_hadoops;
 
 /// How long a packet that is not full, so the last before a flush or an end, waits for the end,
 const FLUSH: Duration = Duration::from_millis(2);

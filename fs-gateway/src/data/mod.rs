@@ -26,8 +26,8 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::read::Download;
 pub(crate) use self::standby::Holdings;
 use crate::config::MESSAGE_TIMEOUT_MAX;
-use crate::gateway::Gateway;
 use crate::hadoop::{BaseHeader, BlockOpResponse};
+use crate::state::Gateway;
 use crate::ticket::Ticket;
 
 const VERSION: u16 = 28;

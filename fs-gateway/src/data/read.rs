@@ -19,11 +19,11 @@ use tokio::time::timeout;
 
 use super::packet::{self, CHECKSUM, CRC32C};
 use super::{Next, SUCCESS, Wire, read_message};
-use crate::gateway::{Gateway, Named, STREAM};
 use crate::hadoop::{
     BaseHeader, BlockChecksumOptions, BlockOpResponse, ClientReadStatus, OpBlockChecksum, OpBlockChecksumResponse,
     OpReadBlock, PacketHeader, ReadOpChecksumInfo,
 };
+use crate::state::{Gateway, Named, STREAM};
 use crate::ticket::Ticket;
 
 /// Bytes of data in a packet at most. Clients hold one at a time.

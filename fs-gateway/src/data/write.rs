@@ -18,8 +18,8 @@ use tokio::time::timeout;
 use super::due::Due;
 use super::standby::{HELD_MAX, Standby};
 use super::{ERROR, ERROR_CHECKSUM, Next, SILENCE, SUCCESS, Wire, packet};
-use crate::gateway::{Gateway, OpenFile, STREAM};
 use crate::hadoop::{BlockOpResponse, OpWriteBlock, PipelineAck};
+use crate::state::{Gateway, OpenFile, STREAM};
 use crate::ticket::Ticket;
 
 /// `stage`: a new block; one whose pipeline broke in the middle; one that lacked only the answer to its end.

@@ -6,11 +6,11 @@ use ozone_common::ErrorCode;
 use super::Call;
 use super::admin::STORAGE_POLICY;
 use crate::error::{Answer, Exception, Fault};
-use crate::gateway::STREAM;
 use crate::hadoop::{
     Bool, ConcatRequest, DeleteRequest, MkdirsRequest, RenameRequest, SetOwnerRequest, SetPermissionRequest,
     SetReplicationRequest, SetStoragePolicyRequest, SetTimesRequest, Src, TruncateRequest, Void,
 };
+use crate::state::STREAM;
 
 /// Permission bits that Hadoop knows.
 const MODE: u32 = 0o1777;

@@ -1,4 +1,4 @@
-//! Blocks as clients of HDFS see them: stretches of a file of the size that its writer asked for, each at some gateways (`topology.rs`).
+//! Blocks as clients of HDFS see them: stretches of a file of the size that its writer asked for, each at some gateways (`state/topology.rs`).
 
 use bytes::Bytes;
 use ozone_client::fs::path::Place;

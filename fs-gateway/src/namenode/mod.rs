@@ -23,11 +23,11 @@ use prost::Message;
 
 use crate::auth::Proof;
 use crate::error::{Answer, Exception, Fault};
-use crate::gateway::Gateway;
 use crate::hadoop::{self, FsPermission};
-use crate::inodes;
 use crate::rpc::{FIELDS_MAX, part_within};
-use crate::topology::Ends;
+use crate::state::Gateway;
+use crate::state::inodes;
+use crate::state::topology::Ends;
 
 /// LIMIT: bytes of a path as it is sent, with room for volume, bucket and snapshot. Answers repeat it, some once for each entry.
 const PATH_MAX: usize = PATH_LENGTH_MAX + 1000;

@@ -14,13 +14,13 @@ use ozone_common::replication::Replication;
 use super::locate::{block_id, file_of};
 use super::{Call, describe_named};
 use crate::error::{Answer, Exception, Fault};
-use crate::gateway::{self, BLOCK_UNIT, is_hadoops};
 use crate::hadoop::{
     AddBlockRequest, AppendRequest, AppendResponse, Bool, ClientName, CompleteRequest, CreateRequest, ExtendedBlock,
     FileStatusResponse, FsyncRequest, LocatedBlock, LocatedBlockResponse, Src, UpdateBlockRequest, Void,
 };
+use crate::state::topology::Ends;
+use crate::state::{self, BLOCK_UNIT, is_hadoops};
 use crate::ticket::Ticket;
-use crate::topology::Ends;
 
 /// `create_flag`.
 const CREATE: u32 = 1;
@@ -50,7 +50,7 @@ pub async fn create(call: &Call, request: CreateRequest) -> Answer<FileStatusRes
     let opened = call.fs.open_new(&call.ctx, &place, creation, client_name, call.id).await;
     let status = FileStatus::from(opened.map_err(|error| Fault::at(error, &src))?.info.unwrap_or_default());
     if let Place::In(bucket, _) = place {
-        call.gateway.open.put(status.lease, (bucket, gateway::OpenFile { length: 0, block_size, kept: status.kept }));
+        call.gateway.open.put(status.lease, (bucket, state::OpenFile { length: 0, block_size, kept: status.kept }));
     }
     Ok(FileStatusResponse { fs: Some(opened_status(&status)) })
 }

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, timeout_at};
 
 use crate::error::{Answer, Exception, Fault};
-use crate::gateway::STREAM;
+use crate::state::STREAM;
 
 /// LIMIT: bytes of a request. Those of files are small; HDFS's own bound (`ipc.maximum.data.length`, 64 MiB) is for reports of datanodes.
 const FRAME_MAX: usize = STREAM as usize;

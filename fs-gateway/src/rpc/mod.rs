@@ -28,11 +28,11 @@ pub(crate) use self::frame::{FIELDS_MAX, counted, part_within};
 use self::sasl::Login;
 use crate::auth::Proof;
 use crate::error::Fault;
-use crate::gateway::{CallName, Gateway};
 use crate::hadoop::rpc_response_header::Status;
 use crate::hadoop::{IpcConnectionContext, RequestHeader, RpcRequestHeader, RpcResponseHeader};
 use crate::namenode::{self, Call};
-use crate::topology::Ends;
+use crate::state::topology::Ends;
+use crate::state::{CallName, Gateway};
 
 /// The version of Hadoop's RPC that is spoken.
 const VERSION: u8 = 9;

@@ -18,9 +18,9 @@ use super::digest::{Challenge, Response};
 use super::frame;
 use crate::auth::{self, Proof, ValidToken};
 use crate::error::{Answer, Exception, Fault};
-use crate::gateway::Gateway;
 use crate::hadoop::RpcSasl;
 use crate::hadoop::rpc_sasl::Auth;
+use crate::state::Gateway;
 
 /// `state` of a message.
 const SUCCESS: u32 = 0;

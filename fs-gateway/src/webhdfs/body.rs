@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use super::parameters::without_noredirect;
 use super::{Asked, Reply};
 use crate::error::{Answer, Exception, Fault};
-use crate::gateway::STREAM;
+use crate::state::STREAM;
 
 /// LIMIT: how long an upload may bring nothing. WebHDFS has no heartbeats, and a writer of Parquet is silent while it fills a row group.
 const SILENCE: Duration = Duration::from_secs(20 * 60);

@@ -10,9 +10,9 @@ use super::parameters::Parameters;
 use super::{Asked, Reply};
 use crate::auth::{self, Proof};
 use crate::error::Answer;
-use crate::gateway::Gateway;
 use crate::hadoop::{self, GetDelegationTokenRequest, TokenRequest};
 use crate::namenode::delegation;
+use crate::state::Gateway;
 
 /// Who asks where nobody says so, as HDFS has it.
 const NOBODY: &str = "dr.who";

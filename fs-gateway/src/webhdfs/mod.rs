@@ -3,7 +3,6 @@
 //! One server is name node, datanode and HttpFS in one. It gives bytes at once where they are asked for; where a client brings some it is sent to the same address with
 //! `data=true` first, as HttpFS has it, since it may keep them back until it knows where they go. What an operation does is what ClientProtocol's does (`namenode/`).
 
-mod announced;
 mod body;
 mod browser;
 mod delegation;
@@ -32,17 +31,16 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::announced::Announced;
 use self::body::FileBody;
 #[cfg(test)]
 pub(crate) use self::operation::OPERATIONS;
 use self::parameters::Parameters;
 use crate::auth::Proof;
 use crate::error::{Answer, Exception, Fault};
-use crate::gateway::Gateway;
 use crate::namenode::Call;
 use crate::rpc::counted;
-use crate::topology::Ends;
+use crate::state::Gateway;
+use crate::state::topology::Ends;
 
 /// Where paths begin.
 const PREFIX: &str = "/webhdfs/v1";

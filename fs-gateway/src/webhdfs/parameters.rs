@@ -5,7 +5,7 @@ use std::str::FromStr;
 use percent_encoding::percent_decode_str;
 
 use crate::error::{Answer, Exception, Fault};
-use crate::gateway::BLOCK_UNIT;
+use crate::state::BLOCK_UNIT;
 
 /// Names and values behind the `?`.
 pub(crate) struct Parameters(Vec<(String, String)>);

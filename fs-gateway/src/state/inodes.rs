@@ -6,7 +6,7 @@
 
 use ozone_client::fs::path::Place;
 
-use crate::recent::Recent;
+use super::fifo_cache::Recent;
 
 /// Where such paths begin.
 const PREFIX: &str = "/.reserved/.inodes/";

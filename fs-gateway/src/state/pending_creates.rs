@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::recent::Recent;
+use super::fifo_cache::Recent;
 
 /// How long after the first request the second is waited for; it may never come.
 const PATIENCE: Duration = Duration::from_secs(1);

@@ -1,5 +1,11 @@
 //! What all connections share.
 
+mod fifo_cache;
+pub(crate) mod inodes;
+mod pending_creates;
+mod renames;
+pub(crate) mod topology;
+
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -18,15 +24,15 @@ use ozone_common::replication::Replication;
 use ring::hmac;
 use tokio::sync::OnceCell;
 
+use self::fifo_cache::Recent;
+use self::inodes::Inodes;
+use self::pending_creates::Announced;
+use self::renames::Renames;
+use self::topology::Topology;
 use crate::config::Config;
 use crate::data::{Download, Holdings};
 use crate::error::{Answer, Exception, Fault};
-use crate::inodes::Inodes;
-use crate::recent::Recent;
-use crate::renames::Renames;
 use crate::ticket::Ticket;
-use crate::topology::Topology;
-use crate::webhdfs::Announced;
 
 /// What a stream of bytes takes at most, in either direction: what `ozone_client` keeps on its way, with the usual tuning.
 pub(crate) const STREAM: u64 = 8 << 20;

@@ -14,8 +14,8 @@ use ozone_client::proto::scm::v1::ListNodes;
 use parking_lot::RwLock;
 use tokio::net::{TcpStream, lookup_host};
 
-use crate::gateway::Gateway;
 use crate::hadoop::{DatanodeId, DatanodeInfo};
+use crate::state::Gateway;
 
 /// LIMIT: gateways that are named for a block.
 const NAMED_MAX: usize = 3;
