@@ -90,7 +90,9 @@ pub async fn start(
     listen(serving, rpc, "HDFS", rpc::serve);
     listen(serving, ofs, "ofs", rpc::serve_volumes);
     listen(serving, data, "HDFS data", data::serve);
-    tasks.spawn(shutdown.clone().run_until_cancelled_owned(topology::follow(gateway.clone())));
+    let shared = gateway.clone();
+    let refresh_topology = async move { topology::follow(&shared.topology, shared.fs.client()).await };
+    tasks.spawn(shutdown.clone().run_until_cancelled_owned(refresh_topology));
     tasks.spawn(health::serve(http, gateway.fs.client().clone(), shutdown.clone()));
     tracing::info!(%address, %rpc_address, %data_address, "filesystem gateway serves");
     Ok(Handle { address, rpc_address, tasks, shutdown, gateway })

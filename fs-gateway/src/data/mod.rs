@@ -23,8 +23,6 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::read::Download;
-pub(crate) use self::standby::Holdings;
 use crate::config::MESSAGE_TIMEOUT_MAX;
 use crate::hadoop::{BaseHeader, BlockOpResponse};
 use crate::state::Gateway;
@@ -129,7 +127,7 @@ async fn stand_by(mut wire: Wire, gateway: &Gateway) -> io::Result<()> {
         return Err(io::Error::other("a block without a standby"));
     }
     let holding = gateway.holdings.begin(&ticket);
-    let outcome = holding.fill(&mut wire).await;
+    let outcome = standby::fill(&holding, &mut wire).await;
     drop(wire);
     if outcome.is_err() && !holding.is_empty() {
         tokio::time::sleep(standby::KEPT_FOR).await;

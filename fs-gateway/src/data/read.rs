@@ -11,7 +11,7 @@ use bytes::{Buf, Bytes};
 use ozone_client::flow::Flow;
 use ozone_client::fs::checksum::{BYTES_PER_CRC, BlockChecksum};
 use ozone_client::proto::om::v1::{KeyFound, LookupKey};
-use ozone_client::read::{ReadLease, is_fresh};
+use ozone_client::read::is_fresh;
 use ozone_client::{CallContext, KeyReader};
 use ozone_common::{Error, ErrorCode};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
@@ -23,7 +23,7 @@ use crate::hadoop::{
     BaseHeader, BlockChecksumOptions, BlockOpResponse, ClientReadStatus, OpBlockChecksum, OpBlockChecksumResponse,
     OpReadBlock, PacketHeader, ReadOpChecksumInfo,
 };
-use crate::state::{Gateway, Named, STREAM};
+use crate::state::{Download, Gateway, Named, STREAM};
 use crate::ticket::Ticket;
 
 /// Bytes of data in a packet at most. Clients hold one at a time.
@@ -36,13 +36,6 @@ const LEASED_MAX: u64 = 32 << 30;
 const SEQUENTIAL_MIN: u64 = 256 << 10;
 /// How long the rest of a file stays leased after a client has read a block to its end.
 const NEXT_BLOCK_WITHIN: Duration = Duration::from_secs(10);
-
-/// The rest of a file that clients read block after block, each with a request of its own.
-pub(crate) struct Download {
-    found: Arc<KeyFound>,
-    lease: Arc<ReadLease>,
-    range: Range<u64>,
-}
 
 /// Begins to read a range of a block. Also returns the download that must be kept for the blocks after this one.
 async fn open(

@@ -9,22 +9,17 @@
 //! A client forgets what was answered and sends the rest again to what is left of its pipeline. Invariant, while the standby is reached: every byte that was answered is in
 //! the file or in its holdings. Small files and logs that are flushed are answered only once durable, so they cost the standby nothing.
 
-use std::collections::HashMap;
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ozone_client::memory::{Memory, Reservation};
-use ozone_common::config::ByteSize;
-use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::packet::{self, CHECKSUM};
 use super::{SILENCE, STAND_BY, SUCCESS, VERSION, Wire};
 use crate::hadoop::{BaseHeader, PacketHeader, PipelineAck};
-use crate::ticket::Ticket;
+use crate::state::standby_buffers::{Holding, Piece};
 
 /// LIMIT: bytes of a file that a standby holds; then they are made durable.
 pub(super) const HELD_MAX: u64 = 32 << 20;
@@ -32,9 +27,6 @@ pub(super) const HELD_MAX: u64 = 32 << 20;
 const PATIENCE: Duration = Duration::from_secs(5);
 /// How long bytes are kept for a client whose gateway is gone: longer than it takes to notice (70 s).
 pub(super) const KEPT_FOR: Duration = Duration::from_secs(120);
-
-/// Bytes, and where in their block they begin.
-type Piece = (u64, Bytes);
 
 /// The standby of a block, as the gateway that writes it sees it.
 pub(super) struct Standby {
@@ -90,88 +82,35 @@ impl Standby {
     }
 }
 
-/// A block that is written: user, lease, and where in the file it begins.
-type Name = (String, u64, u64);
-type Pieces = Arc<Mutex<Vec<(Piece, Reservation)>>>;
-
-fn name(ticket: &Ticket) -> Name {
-    (ticket.user.clone(), ticket.lease, ticket.start)
-}
-
-/// What this gateway holds as the standby of others.
-pub(crate) struct Holdings {
-    /// Apart from that of its own clients, whom others' writes must not keep waiting.
-    memory: Memory,
-    blocks: Mutex<HashMap<Name, Pieces>>,
-}
-
-/// What is held of one block, until this is dropped.
-pub(super) struct Holding<'a> {
-    of: &'a Holdings,
-    name: Name,
-    pieces: Pieces,
-}
-
-impl Holdings {
-    pub fn new(most: ByteSize) -> Self {
-        let memory = Memory::new(most, PATIENCE / 5, metrics::counter!("ozone_fs_standby_memory_waits_total"));
-        Self { memory, blocks: Mutex::default() }
-    }
-
-    /// Begins to hold bytes of a block, in place of earlier ones: those are durable.
-    pub(super) fn begin(&self, ticket: &Ticket) -> Holding<'_> {
-        let holding = Holding { of: self, name: name(ticket), pieces: Pieces::default() };
-        self.blocks.lock().insert(holding.name.clone(), holding.pieces.clone());
-        holding
-    }
-
-    /// Gives what is held of a block, in order, to whoever goes on with it.
-    pub(super) fn take(&self, ticket: &Ticket) -> Vec<(Piece, Reservation)> {
-        self.blocks.lock().remove(&name(ticket)).map(|pieces| std::mem::take(&mut *pieces.lock())).unwrap_or_default()
-    }
-}
-
-impl Holding<'_> {
-    pub fn is_empty(&self) -> bool {
-        self.pieces.lock().is_empty()
-    }
-
-    /// Takes bytes until they are not needed any more, or there is no room for them.
-    ///
-    /// # Errors
-    /// The other gateway is gone: its client may come for them.
-    pub async fn fill(&self, wire: &mut Wire) -> io::Result<()> {
-        loop {
-            let packet = timeout(SILENCE, packet::read(&mut wire.read, &self.of.memory, wire.stall)).await??;
-            packet.verify(&CHECKSUM)?;
-            if packet.header.last_packet_in_block {
-                return Ok(());
-            }
-            if packet.header.sync_block() {
-                wire.respond(&PipelineAck { seqno: 0, reply: vec![SUCCESS] }).await?;
-                continue;
-            }
-            let Ok(room) = self.of.memory.reserve(packet.data.len() as u64).await else { return Ok(()) };
-            self.pieces.lock().push(((packet.offset(), packet.data), room));
+/// Takes bytes until they are not needed any more, or there is no room for them.
+///
+/// # Errors
+/// The other gateway is gone: its client may come for them.
+pub(super) async fn fill(holding: &Holding<'_>, wire: &mut Wire) -> io::Result<()> {
+    loop {
+        let packet = timeout(SILENCE, packet::read(&mut wire.read, holding.memory(), wire.stall)).await??;
+        packet.verify(&CHECKSUM)?;
+        if packet.header.last_packet_in_block {
+            return Ok(());
         }
-    }
-}
-
-impl Drop for Holding<'_> {
-    fn drop(&mut self) {
-        let mut blocks = self.of.blocks.lock();
-        if blocks.get(&self.name).is_some_and(|pieces| Arc::ptr_eq(pieces, &self.pieces)) {
-            blocks.remove(&self.name);
+        if packet.header.sync_block() {
+            wire.respond(&PipelineAck { seqno: 0, reply: vec![SUCCESS] }).await?;
+            continue;
         }
+        let Ok(room) = holding.memory().reserve(packet.data.len() as u64).await else { return Ok(()) };
+        holding.push((packet.offset(), packet.data), room);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use ozone_common::config::ByteSize;
     use tokio::io::AsyncReadExt;
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::state::standby_buffers::Holdings;
+    use crate::ticket::Ticket;
 
     /// Runs both ends; gives whether the standby was let go, and what it holds then.
     async fn check(room: ByteSize, writer: impl AsyncFnOnce(Standby)) -> (bool, Vec<Piece>) {
@@ -184,7 +123,7 @@ mod tests {
             let mut wire = Wire::new(listener.accept().await.unwrap().0, PATIENCE).unwrap();
             wire.read.read_exact(&mut [0; 3]).await.unwrap();
             wire.request::<BaseHeader>().await.unwrap();
-            holding.fill(&mut wire).await.is_ok()
+            fill(&holding, &mut wire).await.is_ok()
         };
         let standby = Standby::new(listener.local_addr().unwrap().to_string(), BaseHeader::default());
         let (is_let_go, ()) = tokio::join!(serving, writer(standby));

@@ -24,7 +24,7 @@ use prost::Message;
 use crate::auth::Proof;
 use crate::error::{Answer, Exception, Fault};
 use crate::hadoop::{self, FsPermission};
-use crate::rpc::{FIELDS_MAX, part_within};
+use crate::message::{FIELDS_MAX, part_within};
 use crate::state::Gateway;
 use crate::state::inodes;
 use crate::state::topology::Ends;

@@ -2,24 +2,17 @@
 
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
-use futures::FutureExt;
+use bytes::{BufMut, Bytes, BytesMut};
 use ozone_client::memory::{Memory, Reservation};
 use prost::Message;
-use prost::encoding::{DecodeContext, decode_key, skip_field};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, timeout_at};
 
-use crate::error::{Answer, Exception, Fault};
+use crate::message::{FIELDS_MAX, Malformed, TRUSTED, part_within};
 use crate::state::STREAM;
 
 /// LIMIT: bytes of a request. Those of files are small; HDFS's own bound (`ipc.maximum.data.length`, 64 MiB) is for reports of datanodes.
 const FRAME_MAX: usize = STREAM as usize;
-/// Room that a length is believed for before its bytes came. What needs more counts for the gateway's memory.
-pub(super) const TRUSTED: usize = 64 << 10;
-/// LIMIT: fields of a part, of which each entry of a list is one: its two bytes can be hundreds once they are decoded.
-pub(crate) const FIELDS_MAX: usize = 1024;
-
 /// Why a frame cannot be had.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Broken {
@@ -70,36 +63,7 @@ pub(crate) async fn read(
 
 /// Takes a part off a message.
 pub(crate) fn part<M: Message + Default>(frame: &mut Bytes) -> Result<M, Broken> {
-    part_within(frame, FIELDS_MAX)
-}
-
-/// The same with a bound of its own on the fields. Those of inner messages are not counted: no request has a list there.
-pub(crate) fn part_within<M: Message + Default>(frame: &mut Bytes, fields_max: usize) -> Result<M, Broken> {
-    let malformed = |error: prost::DecodeError| Broken::Malformed(error.to_string());
-    let length = prost::decode_length_delimiter(&mut *frame).map_err(malformed)?;
-    if length > frame.remaining() {
-        return Err(Broken::Malformed(format!(
-            "a part of {length} bytes in a message with {} left",
-            frame.remaining()
-        )));
-    }
-    let part = frame.split_to(length);
-    // A field has at least two bytes, so a small part need not be looked at.
-    if length > 2 * fields_max && has_more_fields(&part, fields_max).map_err(malformed)? {
-        return Err(Broken::Malformed(format!("more than {fields_max} fields and entries")));
-    }
-    M::decode(part).map_err(malformed)
-}
-
-fn has_more_fields(mut part: &[u8], most: usize) -> Result<bool, prost::DecodeError> {
-    for _ in 0..most {
-        if part.is_empty() {
-            break;
-        }
-        let (tag, wire_type) = decode_key(&mut part)?;
-        skip_field(wire_type, tag, &mut part, DecodeContext::default())?;
-    }
-    Ok(!part.is_empty())
+    part_within(frame, FIELDS_MAX).map_err(|Malformed(reason)| Broken::Malformed(reason))
 }
 
 /// A message of these parts.
@@ -111,28 +75,6 @@ pub(crate) fn write(head: &impl Message, rest: &[u8]) -> Bytes {
     head.encode_length_delimited(&mut frame).expect("a buffer grows");
     frame.put_slice(rest);
     frame.freeze()
-}
-
-/// Makes a large answer count for `memory` until it is dropped; refuses it where there is no room. It does not wait, since it would be uncounted meanwhile.
-pub(crate) fn counted(answer: Bytes, memory: &Memory) -> Answer<Bytes> {
-    if answer.len() <= TRUSTED {
-        return Ok(answer);
-    }
-    match memory.reserve(answer.len() as u64).now_or_never() {
-        Some(Ok(room)) => Ok(Bytes::from_owner(Counted { answer, _room: room })),
-        _ => Err(Fault::new(Exception::Retriable, "too many large answers are on their way; try again later")),
-    }
-}
-
-struct Counted {
-    answer: Bytes,
-    _room: Reservation,
-}
-
-impl AsRef<[u8]> for Counted {
-    fn as_ref(&self) -> &[u8] {
-        &self.answer
-    }
 }
 
 #[cfg(test)]
@@ -187,17 +129,5 @@ mod tests {
             assert_eq!(part::<ConcatRequest>(&mut bytes.clone()).is_ok(), count < FIELDS_MAX);
             assert_eq!(part_within::<ConcatRequest>(&mut bytes, count + 1), Ok(request));
         }
-    }
-
-    #[tokio::test]
-    async fn a_large_answer_has_room_until_it_is_sent_and_waits_for_none() {
-        let memory = Memory::new(ByteSize::mib(1), Duration::from_secs(3600), metrics::Counter::noop());
-        let answer = |length: usize| counted(vec![0_u8; length].into(), &memory);
-        let unsent = answer(2 << 20).expect("one that is alone may have any size");
-        assert_eq!(unsent.len(), 2 << 20);
-        assert!(answer(TRUSTED + 1).is_err());
-        assert!(answer(TRUSTED).is_ok());
-        drop(unsent);
-        assert!(answer(1 << 20).is_ok());
     }
 }

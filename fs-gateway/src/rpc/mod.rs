@@ -24,12 +24,12 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::frame::Broken;
-pub(crate) use self::frame::{FIELDS_MAX, counted, part_within};
 use self::sasl::Login;
 use crate::auth::Proof;
 use crate::error::Fault;
 use crate::hadoop::rpc_response_header::Status;
 use crate::hadoop::{IpcConnectionContext, RequestHeader, RpcRequestHeader, RpcResponseHeader};
+use crate::message::{TRUSTED, counted};
 use crate::namenode::{self, Call};
 use crate::state::topology::Ends;
 use crate::state::{CallName, Gateway};
@@ -181,7 +181,7 @@ async fn receive(
         // LIMIT: a client that is not known yet may neither idle nor take any of the gateway's memory.
         let patience = if session.is_some() { IDLE } else { stall };
         let Ok(Ok(length)) = timeout(patience, stream.read_u32()).await else { return };
-        if session.is_none() && length as usize > frame::TRUSTED {
+        if session.is_none() && length as usize > TRUSTED {
             let text = format!("a message of {length} bytes before the connection's context");
             return fatal(NO_CALL, BAD_REQUEST, "java.io.IOException", text).await;
         }

@@ -1,11 +1,13 @@
-//! What all connections share.
+//! The state that all connections share. This module imports no protocol module.
 
 mod fifo_cache;
 pub(crate) mod inodes;
 mod pending_creates;
 mod renames;
+pub(crate) mod standby_buffers;
 pub(crate) mod topology;
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -16,6 +18,7 @@ use ozone_client::fs::path::{Place, Root};
 use ozone_client::fs::status::FileStatus;
 use ozone_client::memory::Memory;
 use ozone_client::proto::om::v1::{BucketAddress, KeyFound, ResumeFile};
+use ozone_client::read::ReadLease;
 use ozone_common::Error;
 use ozone_common::config::ByteSize;
 use ozone_common::env::Env;
@@ -28,9 +31,9 @@ use self::fifo_cache::Recent;
 use self::inodes::Inodes;
 use self::pending_creates::Announced;
 use self::renames::Renames;
+use self::standby_buffers::Holdings;
 use self::topology::Topology;
 use crate::config::Config;
-use crate::data::{Download, Holdings};
 use crate::error::{Answer, Exception, Fault};
 use crate::ticket::Ticket;
 
@@ -60,6 +63,13 @@ impl From<&FileStatus> for OpenFile {
     fn from(status: &FileStatus) -> Self {
         Self { length: status.length, block_size: status.block_size, kept: status.kept }
     }
+}
+
+/// The rest of a file that clients read block after block, each with a request of its own.
+pub(crate) struct Download {
+    pub found: Arc<KeyFound>,
+    pub lease: Arc<ReadLease>,
+    pub range: Range<u64>,
 }
 
 /// Whether a writer's name is that of Hadoop's own client.

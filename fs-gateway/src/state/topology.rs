@@ -6,16 +6,14 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use ozone_client::CallContext;
 use ozone_client::proto::scm::v1::ListNodes;
+use ozone_client::{CallContext, Client};
 use parking_lot::RwLock;
 use tokio::net::{TcpStream, lookup_host};
 
 use crate::hadoop::{DatanodeId, DatanodeInfo};
-use crate::state::Gateway;
 
 /// LIMIT: gateways that are named for a block.
 const NAMED_MAX: usize = 3;
@@ -117,17 +115,16 @@ impl Topology {
 }
 
 /// Keeps addresses and racks up to date, until it is dropped.
-pub(crate) async fn follow(gateway: Arc<Gateway>) {
+pub(crate) async fn follow(topology: &Topology, client: &Client) {
     // Soon at first: datanodes may start with this gateway.
     let mut pause = Duration::from_secs(1);
     loop {
-        gateway.topology.resolve().await;
+        topology.resolve().await;
         let ctx = CallContext::new("racks", None, REFRESH);
-        match async { gateway.fs.client().scm()?.list_nodes(&ctx, ListNodes::default()).await }.await {
+        match async { client.scm()?.list_nodes(&ctx, ListNodes::default()).await }.await {
             Ok(list) => {
                 let placed = list.nodes.into_iter().filter(|node| !node.rack.is_empty());
-                *gateway.topology.racks.write() =
-                    placed.filter_map(|node| Some((node.address?.host, node.rack))).collect();
+                *topology.racks.write() = placed.filter_map(|node| Some((node.address?.host, node.rack))).collect();
             }
             Err(error) => tracing::debug!(%error, "racks stay as they were known"),
         }

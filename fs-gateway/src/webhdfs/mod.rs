@@ -37,8 +37,8 @@ pub(crate) use self::operation::OPERATIONS;
 use self::parameters::Parameters;
 use crate::auth::Proof;
 use crate::error::{Answer, Exception, Fault};
+use crate::message::counted;
 use crate::namenode::Call;
-use crate::rpc::counted;
 use crate::state::Gateway;
 use crate::state::topology::Ends;
 

@@ -1,0 +1,97 @@
+//! Memory limits for single messages: decoding a request with a bounded number of fields, and charging a large response
+//! to the gateway's memory budget.
+
+use std::fmt;
+
+use bytes::{Buf, Bytes};
+use futures::FutureExt;
+use ozone_client::memory::{Memory, Reservation};
+use prost::Message;
+use prost::encoding::{DecodeContext, decode_key, skip_field};
+
+use crate::error::{Answer, Exception, Fault};
+
+/// Room that a length is believed for before its bytes came. What needs more counts for the gateway's memory.
+pub(crate) const TRUSTED: usize = 64 << 10;
+/// LIMIT: fields of a part, of which each entry of a list is one: its two bytes can be hundreds once they are decoded.
+pub(crate) const FIELDS_MAX: usize = 1024;
+
+/// The reason why a message cannot be decoded.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Malformed(pub String);
+
+impl fmt::Display for Malformed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// Removes one length-delimited message from `frame` and decodes it, if it has at most `fields_max` fields. Fields of
+/// nested messages are not counted, because no request has a list there.
+pub(crate) fn part_within<M: Message + Default>(frame: &mut Bytes, fields_max: usize) -> Result<M, Malformed> {
+    let malformed = |error: prost::DecodeError| Malformed(error.to_string());
+    let length = prost::decode_length_delimiter(&mut *frame).map_err(malformed)?;
+    if length > frame.remaining() {
+        return Err(Malformed(format!("a part of {length} bytes in a message with {} left", frame.remaining())));
+    }
+    let part = frame.split_to(length);
+    // A field has at least two bytes, so a small part need not be looked at.
+    if length > 2 * fields_max && has_more_fields(&part, fields_max).map_err(malformed)? {
+        return Err(Malformed(format!("more than {fields_max} fields and entries")));
+    }
+    M::decode(part).map_err(malformed)
+}
+
+fn has_more_fields(mut part: &[u8], most: usize) -> Result<bool, prost::DecodeError> {
+    for _ in 0..most {
+        if part.is_empty() {
+            break;
+        }
+        let (tag, wire_type) = decode_key(&mut part)?;
+        skip_field(wire_type, tag, &mut part, DecodeContext::default())?;
+    }
+    Ok(!part.is_empty())
+}
+
+/// Makes a large answer count for `memory` until it is dropped; refuses it where there is no room. It does not wait, since it would be uncounted meanwhile.
+pub(crate) fn counted(answer: Bytes, memory: &Memory) -> Answer<Bytes> {
+    if answer.len() <= TRUSTED {
+        return Ok(answer);
+    }
+    match memory.reserve(answer.len() as u64).now_or_never() {
+        Some(Ok(room)) => Ok(Bytes::from_owner(Counted { answer, _room: room })),
+        _ => Err(Fault::new(Exception::Retriable, "too many large answers are on their way; try again later")),
+    }
+}
+
+struct Counted {
+    answer: Bytes,
+    _room: Reservation,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.answer
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use ozone_common::config::ByteSize;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_large_answer_has_room_until_it_is_sent_and_waits_for_none() {
+        let memory = Memory::new(ByteSize::mib(1), Duration::from_secs(3600), metrics::Counter::noop());
+        let answer = |length: usize| counted(vec![0_u8; length].into(), &memory);
+        let unsent = answer(2 << 20).expect("one that is alone may have any size");
+        assert_eq!(unsent.len(), 2 << 20);
+        assert!(answer(TRUSTED + 1).is_err());
+        assert!(answer(TRUSTED).is_ok());
+        drop(unsent);
+        assert!(answer(1 << 20).is_ok());
+    }
+}
