@@ -86,7 +86,10 @@ pub async fn start(
 
     let tasks = TaskTracker::new();
     let serving = (&tasks, &gateway, &shutdown);
-    listen(serving, web, "WebHDFS", webhdfs::serve);
+    let router = webhdfs::router(gateway.clone());
+    listen(serving, web, "WebHDFS", move |stream, gateway, shutdown| {
+        webhdfs::serve(stream, router.clone(), gateway, shutdown)
+    });
     listen(serving, rpc, "HDFS", rpc::serve);
     listen(serving, ofs, "ofs", rpc::serve_volumes);
     listen(serving, data, "HDFS data", data::serve);
@@ -103,7 +106,7 @@ fn listen<F>(
     (tasks, gateway, shutdown): (&TaskTracker, &Arc<Gateway>, &CancellationToken),
     listener: TcpListener,
     name: &'static str,
-    serve: fn(TcpStream, Arc<Gateway>, CancellationToken) -> F,
+    serve: impl Fn(TcpStream, Arc<Gateway>, CancellationToken) -> F + Send + Sync + 'static,
 ) where
     F: Future<Output = io::Result<()>> + Send + 'static,
 {

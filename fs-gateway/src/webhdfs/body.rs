@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
-use hyper::body::Incoming;
 use ozone_client::flow::Flow;
 use ozone_client::fs::Creation;
 use ozone_client::fs::checksum::FileChecksum;
@@ -63,7 +62,8 @@ impl Asked {
 
     /// Opens the transfer of the request's body.
     async fn upload_flow(&self) -> Answer<Flow> {
-        Ok(self.call.gateway.memory.flow(STREAM.min(self.body.size_hint().exact().unwrap_or(STREAM))).await?)
+        let length = self.body.lock().size_hint().exact();
+        Ok(self.call.gateway.memory.flow(STREAM.min(length.unwrap_or(STREAM))).await?)
     }
 
     /// Where a client is to ask again, with `more` in the address.
@@ -88,7 +88,7 @@ pub(super) async fn open(asked: Asked) -> Answer<Reply> {
 }
 
 /// The next bytes that a client brings.
-async fn next(body: &mut Incoming) -> Answer<Option<Bytes>> {
+async fn next(body: &mut axum::body::Body) -> Answer<Option<Bytes>> {
     let silent = |_| Fault::new(Exception::Io, "the client says nothing in the middle of its bytes");
     while let Some(frame) = timeout(SILENCE, body.frame()).await.map_err(silent)? {
         let frame = frame.map_err(|error| Fault::new(Exception::Io, format!("the bytes end too early: {error}")))?;
@@ -143,7 +143,7 @@ async fn pour(mut writer: FileWriter, asked: Asked, mut flow: Flow) -> Answer<()
         writer.await_placement().await?;
         flow = asked.upload_flow().await?;
     }
-    let mut body = asked.body;
+    let mut body = asked.body.into_inner();
     while let Some(bytes) = flow.receive_for(&mut writer, next(&mut body)).await?? {
         flow.received(bytes.len());
         writer.write(bytes).await?;

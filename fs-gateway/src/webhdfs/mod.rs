@@ -11,22 +11,25 @@ mod operation;
 mod parameters;
 mod trash;
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::response::Response;
+use axum::routing::{MethodRouter, any};
+use axum::{Extension, Router};
 use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode, header};
-use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt, Full};
+use http::{Method, StatusCode, Uri, header};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
-use hyper::service::service_fn;
+use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use ozone_common::Error;
+use hyper_util::service::TowerToHyperService;
 use ozone_rpc::pacing::{Paced, Pacing};
 use ozone_rpc::stall::StallLimit;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
@@ -54,8 +57,6 @@ const DRAIN: Duration = Duration::from_secs(10);
 /// Most bytes of a request's head, of one read of a body, and of the response bytes that hyper queues.
 const BUFFER_MAX: usize = 256 << 10;
 
-type Body = UnsyncBoxBody<Bytes, Error>;
-
 /// One operation that is asked for.
 pub(crate) struct Asked {
     pub call: Call,
@@ -63,7 +64,8 @@ pub(crate) struct Asked {
     pub parameters: Parameters,
     /// What was asked, for an answer that names it.
     pub url: String,
-    pub body: Incoming,
+    /// The mutex only makes this type `Sync`, which `Body` is not. Operations borrow the request across awaits.
+    pub body: Mutex<Body>,
 }
 
 /// What an operation answers.
@@ -78,17 +80,42 @@ pub(crate) enum Reply {
     Bytes(FileBody),
 }
 
+/// Builds the router that all WebHDFS connections share.
+pub(crate) fn router(gateway: Arc<Gateway>) -> Router {
+    // The `op` parameter selects the operation, and a wrong method gets a `RemoteException` instead of status 405.
+    routes(any(handle_operation)).with_state(gateway)
+}
+
+/// Routes [`PREFIX`] and every path below it to `operations`.
+fn routes<S: Clone + Send + Sync + 'static>(operations: MethodRouter<S>) -> Router<S> {
+    Router::new()
+        .route(PREFIX, operations.clone())
+        // A wildcard does not match an empty string.
+        .route(&format!("{PREFIX}/"), operations.clone())
+        .route(&format!("{PREFIX}/{{*path}}"), operations)
+        .fallback(handle_unknown_path)
+}
+
 /// Serves one connection until the client or the gateway ends it.
-pub(crate) async fn serve(stream: TcpStream, gateway: Arc<Gateway>, shutdown: CancellationToken) -> io::Result<()> {
+///
+/// This function drives the connection itself, because `axum::serve` has no header timeout, buffer limit or
+/// per-connection task scope, which [`Pacing`] needs.
+pub(crate) async fn serve(
+    stream: TcpStream,
+    router: Router,
+    gateway: Arc<Gateway>,
+    shutdown: CancellationToken,
+) -> io::Result<()> {
     ozone_rpc::socket::tune(&stream)?;
     let ends = Ends::of(&stream)?;
     let (read, write) = stream.into_split();
     let pacing = Pacing::new();
     let write = StallLimit::of_socket(write, gateway.config.stall_timeout.duration(), pacing.clone());
     let stream = Paced::new(tokio::io::join(read, write), pacing.clone());
-    let service = service_fn(move |request| {
-        let gateway = gateway.clone();
-        async move { Ok::<_, Infallible>(answer(gateway, ends, request).await) }
+    let router = TowerToHyperService::new(router);
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(ends);
+        router.call(request)
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -107,38 +134,51 @@ pub(crate) async fn serve(stream: TcpStream, gateway: Arc<Gateway>, shutdown: Ca
     }
 }
 
-async fn answer(gateway: Arc<Gateway>, ends: Ends, request: Request<Incoming>) -> Response<Body> {
+async fn handle_operation(
+    State(gateway): State<Arc<Gateway>>,
+    Extension(ends): Extension<Ends>,
+    request: Request,
+) -> Response {
     let method = request.method().clone();
-    let answered = perform(gateway.clone(), ends, request).await.and_then(|reply| {
+    let result = perform(gateway.clone(), ends, request).await.and_then(|reply| {
         Ok(match reply {
             Reply::Json(value) => {
-                (StatusCode::OK, JSON, None, whole(counted(value.to_string().into(), &gateway.messages)?))
+                response(StatusCode::OK, JSON, None, counted(value.to_string().into(), &gateway.messages)?.into())
             }
-            Reply::Text(text) => (StatusCode::OK, JSON, None, whole(text)),
-            Reply::Empty => (StatusCode::OK, OCTETS, None, whole(Bytes::new())),
-            Reply::Created => (StatusCode::CREATED, OCTETS, None, whole(Bytes::new())),
-            Reply::Redirect(to) => (StatusCode::TEMPORARY_REDIRECT, OCTETS, Some(to), whole(Bytes::new())),
-            Reply::Bytes(body) => (StatusCode::OK, OCTETS, None, body.boxed_unsync()),
+            Reply::Text(text) => response(StatusCode::OK, JSON, None, text.into()),
+            Reply::Empty => response(StatusCode::OK, OCTETS, None, Body::empty()),
+            Reply::Created => response(StatusCode::CREATED, OCTETS, None, Body::empty()),
+            Reply::Redirect(to) => response(StatusCode::TEMPORARY_REDIRECT, OCTETS, Some(to), Body::empty()),
+            Reply::Bytes(body) => response(StatusCode::OK, OCTETS, None, Body::new(body)),
         })
     });
-    let (status, content_type, location, body) = answered.unwrap_or_else(|fault| {
-        tracing::debug!(%method, message = fault.message, "a request of WebHDFS is refused");
-        (status(fault.exception), JSON, None, whole(describe(&fault).to_string()))
-    });
+    result.unwrap_or_else(|fault| error_response(&method, &fault))
+}
+
+async fn handle_unknown_path(method: Method, uri: Uri) -> Response {
+    error_response(&method, &unknown_path(&uri))
+}
+
+fn unknown_path(uri: &Uri) -> Fault {
+    Fault::new(Exception::FileNotFound, format!("{}: WebHDFS is at {PREFIX}/", uri.path()))
+}
+
+fn error_response(method: &Method, fault: &Fault) -> Response {
+    tracing::debug!(%method, message = fault.message, "a request of WebHDFS is refused");
+    response(status(fault.exception), JSON, None, describe(fault).to_string().into())
+}
+
+fn response(status: StatusCode, content_type: &'static str, location: Option<String>, body: Body) -> Response {
     let mut response = Response::builder().status(status).header(header::CONTENT_TYPE, content_type);
     if let Some(location) = location {
         response = response.header(header::LOCATION, location);
     }
     response.body(body).unwrap_or_else(|_| {
         // A path whose name is no header: there is no way to send the client on.
-        let mut response = Response::new(whole(Bytes::new()));
+        let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::BAD_REQUEST;
         response
     })
-}
-
-fn whole(bytes: impl Into<Bytes>) -> Body {
-    Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
 const fn status(exception: Exception) -> StatusCode {
@@ -155,11 +195,9 @@ fn describe(fault: &Fault) -> Value {
     json!({ "RemoteException": { "exception": name, "javaClassName": class, "message": fault.message } })
 }
 
-async fn perform(gateway: Arc<Gateway>, ends: Ends, request: Request<Incoming>) -> Answer<Reply> {
+async fn perform(gateway: Arc<Gateway>, ends: Ends, request: Request) -> Answer<Reply> {
     let (head, body) = request.into_parts();
-    let path = head.uri.path().strip_prefix(PREFIX).filter(|path| path.is_empty() || path.starts_with('/'));
-    let path = path
-        .ok_or_else(|| Fault::new(Exception::FileNotFound, format!("{}: WebHDFS is at {PREFIX}/", head.uri.path())))?;
+    let path = head.uri.path().strip_prefix(PREFIX).ok_or_else(|| unknown_path(&head.uri))?;
     let path = parameters::path(path)?;
     let parameters = Parameters::parse(head.uri.query().unwrap_or_default())?;
     let name = parameters.text("op").unwrap_or_default().to_ascii_uppercase();
@@ -176,10 +214,34 @@ async fn perform(gateway: Arc<Gateway>, ends: Ends, request: Request<Incoming>) 
     }
     let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let url = format!("http://{host}{}", head.uri);
-    known(Asked { call, path, parameters, url, body }).await
+    known(Asked { call, path, parameters, url, body: Mutex::new(body) }).await
 }
 
 /// A method's name in [`operation::OPERATIONS`].
 fn is(method: &Method, name: &str) -> bool {
     method.as_str() == name
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_paths_under_the_prefix_reach_the_operations() {
+        let router = TowerToHyperService::new(routes::<()>(any(async || StatusCode::OK)));
+        let send = async |method: &str, target: &str| {
+            router.call(Request::builder().method(method).uri(target).body(Body::empty()).unwrap()).await.unwrap()
+        };
+        for method in ["GET", "PUT", "POST", "DELETE", "HEAD", "OPTIONS"] {
+            for rest in ["", "?op=OPEN", "/", "//", "/a", "//a/", "/a/../b?op=OPEN", "/%ff", "/%7Ba%7D"] {
+                assert_eq!(send(method, &format!("{PREFIX}{rest}")).await.status(), StatusCode::OK, "{method} {rest}");
+            }
+            for target in ["/", "*", "/webhdfs", "/webhdfs/v10", "/webhdfs/v2/a", "//webhdfs/v1/a"] {
+                let response = send(method, target).await;
+                assert_eq!(response.status(), StatusCode::NOT_FOUND, "{method} {target}");
+                assert_eq!(response.headers()[header::CONTENT_TYPE], JSON);
+                assert!(!response.headers().contains_key(header::ALLOW));
+            }
+        }
+    }
 }
