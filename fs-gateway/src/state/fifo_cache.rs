@@ -1,54 +1,43 @@
-//! What was known lately: a bounded memory in which nothing has to be.
+//! A bounded, thread-safe cache that evicts entries in insertion order.
 
-use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
+use std::num::NonZeroUsize;
 
+use lru::LruCache;
 use parking_lot::Mutex;
 
-/// By key, and keys in the order in which they came.
-type Entries<K, V> = (HashMap<K, V>, VecDeque<K>);
+/// A cache that evicts its oldest entry. Reading or replacing a value does not change the entry's age.
+pub(crate) struct FifoCache<K, V>(Mutex<LruCache<K, V>>);
 
-/// The latest entries put; the oldest goes first.
-pub(crate) struct Recent<K, V> {
-    most: usize,
-    entries: Mutex<Entries<K, V>>,
-}
-
-impl<K: Clone + Eq + Hash, V: Clone> Recent<K, V> {
-    /// One of at most `most` entries.
-    pub fn new(most: usize) -> Self {
-        Self { most, entries: Mutex::default() }
+impl<K: Clone + Eq + Hash, V: Clone> FifoCache<K, V> {
+    /// Creates a cache of at most `capacity` entries. Memory is allocated as entries are added.
+    pub fn new(capacity: usize) -> Self {
+        let capacity = NonZeroUsize::new(capacity).expect("capacities are positive constants");
+        Self(Mutex::new(LruCache::sparse(capacity)))
     }
 
-    /// What was put under a key.
+    /// Returns the value of `key`.
     pub fn get(&self, key: &K) -> Option<V> {
-        self.entries.lock().0.get(key).cloned()
+        self.0.lock().peek(key).cloned()
     }
 
-    /// Puts it in the place of what was there.
+    /// Inserts or replaces the value of `key`.
     pub fn put(&self, key: K, value: V) {
-        self.add(&mut self.entries.lock(), key, value);
-    }
-
-    fn add(&self, (map, order): &mut Entries<K, V>, key: K, value: V) {
-        if map.insert(key.clone(), value).is_none() {
-            order.push_back(key);
-        }
-        if order.len() > self.most
-            && let Some(oldest) = order.pop_front()
-        {
-            map.remove(&oldest);
+        let mut entries = self.0.lock();
+        match entries.peek_mut(&key) {
+            Some(existing) => *existing = value,
+            None => drop(entries.put(key, value)),
         }
     }
 
-    /// What is under a key, or else is put there now.
+    /// Returns the value of `key`, after inserting the result of `value` if the key is absent.
     pub fn get_or_put(&self, key: &K, value: impl FnOnce() -> V) -> V {
-        let mut entries = self.entries.lock();
-        if let Some(there) = entries.0.get(key) {
-            return there.clone();
+        let mut entries = self.0.lock();
+        if let Some(existing) = entries.peek(key) {
+            return existing.clone();
         }
         let value = value();
-        self.add(&mut entries, key.clone(), value.clone());
+        entries.put(key.clone(), value.clone());
         value
     }
 }
@@ -59,7 +48,7 @@ mod tests {
 
     #[test]
     fn the_oldest_goes_first() {
-        let recent = Recent::new(2);
+        let recent = FifoCache::new(2);
         for n in [1, 2, 1, 3] {
             recent.put(n, n * 10);
         }

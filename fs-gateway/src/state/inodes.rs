@@ -6,7 +6,7 @@
 
 use ozone_client::fs::path::Place;
 
-use super::fifo_cache::Recent;
+use super::fifo_cache::FifoCache;
 
 /// Where such paths begin.
 const PREFIX: &str = "/.reserved/.inodes/";
@@ -15,8 +15,8 @@ const FILES_MAX: usize = 16_384;
 
 /// See the module.
 pub(crate) struct Inodes {
-    places: Recent<u64, Place>,
-    numbers: Recent<Place, u64>,
+    places: FifoCache<u64, Place>,
+    numbers: FifoCache<Place, u64>,
 }
 
 /// The number that a path names.
@@ -26,7 +26,7 @@ pub(crate) fn number(path: &str) -> Option<u64> {
 
 impl Inodes {
     pub fn new() -> Self {
-        Self { places: Recent::new(FILES_MAX), numbers: Recent::new(FILES_MAX) }
+        Self { places: FifoCache::new(FILES_MAX), numbers: FifoCache::new(FILES_MAX) }
     }
 
     /// A file was described.

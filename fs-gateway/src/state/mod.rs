@@ -27,7 +27,7 @@ use ozone_common::replication::Replication;
 use ring::hmac;
 use tokio::sync::OnceCell;
 
-use self::fifo_cache::Recent;
+use self::fifo_cache::FifoCache;
 use self::inodes::Inodes;
 use self::pending_creates::Announced;
 use self::renames::Renames;
@@ -100,15 +100,15 @@ pub(crate) struct Gateway {
     /// Where bytes are brought and fetched.
     pub topology: Topology,
     /// By lease, each with its bucket. Leases can be guessed, and in another bucket one looks as if it had ended.
-    pub open: Recent<u64, (BucketAddress, OpenFile)>,
+    pub open: FifoCache<u64, (BucketAddress, OpenFile)>,
     /// Leases that ended with their file's last block: the client says later that it is done.
-    pub closed: Recent<u64, ()>,
+    pub closed: FifoCache<u64, ()>,
     /// Leases that their writers are known to have lost.
-    pub lost: Recent<u64, ()>,
+    pub lost: FifoCache<u64, ()>,
     /// Where files' bytes are, so that reads of an open stream need not ask.
-    located: Recent<Named, Arc<KeyFound>>,
+    located: FifoCache<Named, Arc<KeyFound>>,
     /// Files that are being read block after block.
-    pub downloads: Recent<Named, Weak<Download>>,
+    pub downloads: FifoCache<Named, Weak<Download>>,
     /// Files that clients of WebHDFS are about to create.
     pub announced: Announced,
     /// Files that were described lately.
@@ -116,7 +116,7 @@ pub(crate) struct Gateway {
     /// Where files went that streams may have open.
     pub renames: Renames,
     /// To calls that must not be made twice: a client that lost its connection repeats them, maybe before the first came to its end.
-    pub answers: Recent<CallName, Arc<OnceCell<Bytes>>>,
+    pub answers: FifoCache<CallName, Arc<OnceCell<Bytes>>>,
     /// Nothing is changed through this gateway: somebody said so (`hdfs dfsadmin -safemode enter`).
     pub is_read_only: AtomicBool,
     calls: AtomicU64,
@@ -150,15 +150,15 @@ impl Gateway {
             config,
             key: hmac::Key::new(hmac::HMAC_SHA256, &key),
             pool: format!("BP-{cluster}"),
-            open: Recent::new(FILES_MAX),
-            closed: Recent::new(FILES_MAX),
-            lost: Recent::new(FILES_MAX),
-            located: Recent::new(LOCATED_MAX),
-            downloads: Recent::new(FILES_MAX),
+            open: FifoCache::new(FILES_MAX),
+            closed: FifoCache::new(FILES_MAX),
+            lost: FifoCache::new(FILES_MAX),
+            located: FifoCache::new(LOCATED_MAX),
+            downloads: FifoCache::new(FILES_MAX),
             announced: Announced::new(),
             inodes: Inodes::new(),
             renames: Renames::default(),
-            answers: Recent::new(ANSWERS_MAX),
+            answers: FifoCache::new(ANSWERS_MAX),
             is_read_only: AtomicBool::new(false),
             calls: AtomicU64::new(0),
             root: OnceCell::new(),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::fifo_cache::Recent;
+use super::fifo_cache::FifoCache;
 
 /// How long after the first request the second is waited for; it may never come.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -20,11 +20,11 @@ const FILES_MAX: usize = 16_384;
 type Name = (Arc<str>, String);
 
 /// See the module.
-pub(crate) struct Announced(Recent<Name, (Instant, CancellationToken)>);
+pub(crate) struct Announced(FifoCache<Name, (Instant, CancellationToken)>);
 
 impl Announced {
     pub fn new() -> Self {
-        Self(Recent::new(FILES_MAX))
+        Self(FifoCache::new(FILES_MAX))
     }
 
     /// A client was told where to create a file.

@@ -14,6 +14,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lru::LruCache;
 use metrics::{Counter, Gauge};
 use ozone_common::checksum::{combine_windows, first_mismatch, windows};
 use ozone_common::config::ByteSize;
@@ -48,8 +49,6 @@ struct Extent {
     bytes: Bytes,
     /// CRC32C of each window, from the extent's first byte on.
     windows: Arc<[u32]>,
-    /// Its key in `State::by_use`.
-    used: u64,
 }
 
 /// A piece that was fetched.
@@ -61,11 +60,10 @@ struct Miss {
     at: u64,
 }
 
-#[derive(Default)]
 struct State {
     extents: BTreeMap<Position, Extent>,
-    by_use: BTreeMap<u64, Position>,
-    uses: u64,
+    /// The keys of `extents` in order of use. It has no bound of its own, because the capacity is in bytes.
+    by_use: LruCache<Position, ()>,
     /// Charge of all extents,
     held: u64,
     /// and of all pieces that were ever fetched.
@@ -91,7 +89,13 @@ impl Cache {
     pub fn new(capacity: ByteSize) -> Self {
         Self {
             capacity: capacity.get(),
-            state: Mutex::new(State { misses: vec![Miss::default(); MISSES_MAX], ..State::default() }),
+            state: Mutex::new(State {
+                extents: BTreeMap::new(),
+                by_use: LruCache::unbounded(),
+                held: 0,
+                missed: 0,
+                misses: vec![Miss::default(); MISSES_MAX],
+            }),
             hit_bytes: metrics::counter!("ozone_client_cache_hit_bytes_total"),
             missed_bytes: metrics::counter!("ozone_client_cache_missed_bytes_total"),
             held_bytes: metrics::gauge!("ozone_client_cache_bytes"),
@@ -125,7 +129,7 @@ impl Cache {
         let mut state = self.state.lock();
         state.insert(position, bytes, windows);
         while state.held > self.capacity
-            && let Some((_, &oldest)) = state.by_use.first_key_value()
+            && let Some((&oldest, ())) = state.by_use.peek_lru()
         {
             state.remove(oldest);
         }
@@ -156,13 +160,11 @@ impl Extent {
 impl State {
     /// The extent that has `length` bytes from a position on, and where it begins. It is the latest used from now on.
     fn touch(&mut self, from: Position, length: u64) -> Option<(u64, Extent)> {
-        let (start, extent) = self.extents.range_mut(Position { offset: 0, ..from }..=from).next_back()?;
+        let (start, extent) = self.extents.range(Position { offset: 0, ..from }..=from).next_back()?;
         if start.offset + (extent.bytes.len() as u64) < from.offset + length {
             return None;
         }
-        self.uses += 1;
-        self.by_use.remove(&std::mem::replace(&mut extent.used, self.uses));
-        self.by_use.insert(self.uses, *start);
+        self.by_use.promote(start);
         Some((start.offset, extent.clone()))
     }
 
@@ -181,10 +183,9 @@ impl State {
             return;
         }
         self.remove_within(position, length);
-        self.uses += 1;
         self.held += charge(&bytes);
-        self.by_use.insert(self.uses, position);
-        self.extents.insert(position, Extent { bytes, windows, used: self.uses });
+        self.by_use.put(position, ());
+        self.extents.insert(position, Extent { bytes, windows });
     }
 
     fn remove_within(&mut self, from: Position, length: u64) {
@@ -198,7 +199,7 @@ impl State {
 
     fn remove(&mut self, start: Position) {
         if let Some(extent) = self.extents.remove(&start) {
-            self.by_use.remove(&extent.used);
+            self.by_use.pop(&start);
             self.held -= charge(&extent.bytes);
         }
     }
