@@ -8,6 +8,7 @@ use std::collections::{HashSet, VecDeque};
 use bytes::Bytes;
 use ozone_common::env::Env;
 use ozone_common::id::{ClientId, ClusterId};
+use ozone_common::limits::USER_LENGTH_MAX;
 use ozone_common::peer::{ClusterSecret, PROOF_SKEW_MAX_MS, PeerRole, ProofClaims};
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::convert::cluster_id;
@@ -19,8 +20,6 @@ use crate::VERSION;
 const NONCE_LENGTH: usize = 16;
 /// LIMIT: proofs remembered against replay; only holders of the cluster's secret can fill it.
 const NONCES_MAX: usize = 64 << 10;
-/// Longest asserted user name, bytes.
-pub(crate) const USER_LENGTH_MAX: usize = 256;
 
 /// As whom a client opens sessions.
 #[derive(Clone, Debug)]
@@ -295,6 +294,16 @@ mod tests {
             let got = door.check(&hello, loopback, env.clock.now_ms());
             assert_eq!(got.is_ok(), allow && loopback);
             assert!(got.is_ok_and(|g| g.user == "ann" && !g.proven) == (allow && loopback));
+        }
+    }
+
+    #[test]
+    fn the_handshake_accepts_user_names_up_to_the_limit() {
+        let env = Env::system();
+        let server = Doorkeeper::new("om.Sessions", secret(1), true);
+        for (length, is_accepted) in [(USER_LENGTH_MAX, true), (USER_LENGTH_MAX + 1, false)] {
+            let hello = greet(&Identity::User("u".repeat(length)), ClientId::from_bytes([5; 16]), "om.Sessions", &env);
+            assert_eq!(server.check(&hello, true, env.clock.now_ms()).is_ok(), is_accepted, "{length}");
         }
     }
 

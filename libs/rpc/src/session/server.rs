@@ -17,7 +17,7 @@ use futures::{FutureExt, Stream, StreamExt};
 use metrics::{Counter, Gauge};
 use ozone_common::env::Env;
 use ozone_common::id::ClientId;
-use ozone_common::limits::{RPC_MESSAGE_MAX, SESSION_CALLS_MAX};
+use ozone_common::limits::{RPC_MESSAGE_MAX, SESSION_CALLS_MAX, USER_LENGTH_MAX};
 use ozone_common::peer::{ClusterSecret, PeerRole};
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_proto::rpc::v1::sessions_server::{Sessions, SessionsServer};
@@ -27,7 +27,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::TcpConnectInfo;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::hello::{Doorkeeper, USER_LENGTH_MAX, answer};
+use super::hello::{Doorkeeper, answer};
 use super::{BATCH_BYTES, CALL_BYTES_MAX};
 use crate::status::to_status;
 
