@@ -95,6 +95,14 @@ enum State {
     Done,
 }
 
+/// Why a read from one replica failed.
+enum Failure {
+    /// An error of the block transport or the datanode. Its message already names the datanode.
+    Transport(Error),
+    /// An error that this module detected. Its message does not name the datanode yet.
+    Local(Error),
+}
+
 struct Reader {
     replica: usize,
     since: Instant,
@@ -208,10 +216,11 @@ impl Fetch {
                 index += 1;
                 continue;
             };
-            let outcome = answer.and_then(|(response, payload)| self.accept(index, response, payload));
+            let outcome =
+                answer.and_then(|(response, payload)| self.accept(index, response, payload).map_err(Failure::Local));
             match outcome {
                 Ok(piece) => return Some(piece),
-                Err(error) => self.drop_reader(index, error),
+                Err(failure) => self.drop_reader(index, failure),
             }
         }
         None
@@ -276,25 +285,28 @@ impl Fetch {
         }
     }
 
-    fn drop_reader(&mut self, index: usize, error: Error) {
+    fn drop_reader(&mut self, index: usize, failure: Failure) {
         let reader = self.readers.swap_remove(index);
         let block = self.source.block.id;
         let Some(target) = self.source.replicas.get(reader.replica) else { return };
         self.client.inner.latencies.failed(target.datanode);
+        let (Failure::Transport(error) | Failure::Local(error)) = &failure;
         tracing::debug!(
             datanode = %target.datanode, block, request_id = &*self.request_id, error = %error, "a replica failed a read"
         );
-        let error = if error.message.contains("datanode ") { error } else { error.context(target) };
-        self.last_error = Some(error);
+        self.last_error = Some(match failure {
+            Failure::Transport(error) => error,
+            Failure::Local(error) => error.context(target),
+        });
     }
 
     fn time_out(&mut self) {
         while let Some(reader) = self.readers.last_mut() {
-            let error = match &mut reader.state {
-                State::Streaming(_, stream) => stream.give_up(),
-                _ => Error::new(ErrorCode::DeadlineExceeded, "no answer in time"),
+            let failure = match &mut reader.state {
+                State::Streaming(_, stream) => Failure::Transport(stream.give_up()),
+                _ => Failure::Local(Error::new(ErrorCode::DeadlineExceeded, "no answer in time")),
             };
-            self.drop_reader(self.readers.len() - 1, error);
+            self.drop_reader(self.readers.len() - 1, failure);
         }
         self.step.as_mut().reset(Instant::now() + self.client.inner.tuning.step_timeout.duration());
     }
@@ -397,21 +409,23 @@ impl Reader {
         }
     }
 
-    fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Result<(Response, Bytes), Error>> {
+    fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Result<(Response, Bytes), Failure>> {
         self.poll_open(cx);
         match &mut self.state {
             State::Opening(_) => Poll::Pending,
             State::Streaming(_, stream) => match stream.poll_next(cx) {
                 Poll::Ready(Ok(Some(answer))) => Poll::Ready(Ok(answer)),
-                Poll::Ready(Ok(None)) => Poll::Ready(Err(Error::internal("it ended before all was given"))),
-                Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
+                Poll::Ready(Ok(None)) => {
+                    Poll::Ready(Err(Failure::Local(Error::internal("it ended before all was given"))))
+                }
+                Poll::Ready(Err(error)) => Poll::Ready(Err(Failure::Transport(error))),
                 Poll::Pending => Poll::Pending,
             },
             State::Failed(_) => match std::mem::replace(&mut self.state, State::Done) {
-                State::Failed(error) => Poll::Ready(Err(error)),
+                State::Failed(error) => Poll::Ready(Err(Failure::Transport(error))),
                 _ => Poll::Pending,
             },
-            State::Done => Poll::Ready(Err(Error::internal("the read is over"))),
+            State::Done => Poll::Ready(Err(Failure::Local(Error::internal("the read is over")))),
         }
     }
 }

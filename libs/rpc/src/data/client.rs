@@ -1,4 +1,6 @@
 //! The calling end of the block transport: a pool of connections, each made over TCP or, where the datanode is on this host, without the network.
+//!
+//! Every error of the pool, a connection or a response stream names its [`Target`], so callers need not add it.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -106,9 +108,11 @@ impl DataClient {
                 Some(Slot::Connecting(connecting)) => connecting.clone(),
                 _ => {
                     // A task of its own: it goes on although the caller that began it gives up.
+                    let target = target.clone();
                     let connecting = tokio::spawn(connect(self.inner.clone(), target.clone(), lane))
-                        .map(|joined| {
-                            joined.unwrap_or_else(|error| Err(Error::internal(format!("connecting: {error}"))))
+                        .map(move |joined| {
+                            joined
+                                .unwrap_or_else(|error| Err(Error::internal(format!("{target}: connecting: {error}"))))
                         })
                         .boxed()
                         .shared();

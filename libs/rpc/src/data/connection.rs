@@ -233,7 +233,7 @@ impl Connection {
         let payload = if lends { slots.iter().map(Slot::number).collect::<Bytes>().into() } else { payload };
         let encode = if lends { encode_shared_head } else { encode_head };
         let head = encode(Kind::Request, true, call, request, payload.len())
-            .map_err(|error| Error::new(ErrorCode::TooLarge, error.to_string()))?;
+            .map_err(|error| Error::new(ErrorCode::TooLarge, error.to_string()).context(&self.target))?;
         if lends {
             self.calls.lock().lent.insert(call, slots);
         }

@@ -25,6 +25,7 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::Streaming;
+use tonic::transport::Channel;
 
 use super::CALL_BYTES_MAX;
 use super::client_state::{Pending, State};
@@ -401,17 +402,25 @@ impl Shared {
     async fn run_stream(self: &Arc<Self>, address: &str, rounds: usize) -> Ended {
         let failed = |error: Error| Ended::Failed { error, progress: false };
         let patience = self.patience(rounds);
-        let connected = match tokio::time::timeout(patience, self.open(address, patience)).await {
+        let with_server = |error: Error| error.context(format_args!("{} at {address}", self.service));
+        let opening = async {
+            // Errors of the connection attempt already name the address.
+            let channel = match self.addresses.len() {
+                1 => channel::connect(address, patience).await?,
+                _ => channel::connect_member(address, patience).await?,
+            };
+            self.open(channel).await.map_err(with_server)
+        };
+        let connected = match tokio::time::timeout(patience, opening).await {
             Ok(connected) => connected,
-            Err(_) => Err(Error::new(ErrorCode::Unavailable, "no answer to the greeting")),
+            Err(_) => Err(with_server(Error::new(ErrorCode::Unavailable, "no answer to the greeting"))),
         };
         let mut inbound = match connected {
             Ok(inbound) => inbound,
             Err(error) if error.code == ErrorCode::NotLeader => {
                 return Ended::Redirect { leader: error.leader, progress: false };
             }
-            Err(error) if error.message.contains(address) => return failed(error),
-            Err(error) => return failed(error.context(format_args!("{} at {address}", self.service))),
+            Err(error) => return failed(error),
         };
         let writer = {
             let mut state = self.state.lock();
@@ -423,11 +432,7 @@ impl Shared {
         self.read_replies(&mut inbound, address).await
     }
 
-    async fn open(self: &Arc<Self>, address: &str, patience: Duration) -> Result<Streaming<ReplyBatch>, Error> {
-        let channel = match self.addresses.len() {
-            1 => channel::connect(address, patience).await?,
-            _ => channel::connect_member(address, patience).await?,
-        };
+    async fn open(self: &Arc<Self>, channel: Channel) -> Result<Streaming<ReplyBatch>, Error> {
         let (client, number) = {
             let mut state = self.state.lock();
             state.stream += 1;
