@@ -10,6 +10,7 @@ use ozone_common::replication::Replication;
 use ozone_consensus::network::{Beginning, check_address};
 use serde::{Deserialize, Serialize};
 
+use crate::background::notify::{kafka, webhook};
 use crate::core::Settings;
 
 /// Thrice the time after which writers renew.
@@ -176,10 +177,10 @@ impl Config {
             return Err(error.context("om.replication"));
         }
         for (name, url) in &self.webhooks {
-            ozone_rpc::webhook::parse(url).map_err(|error| error.context(format!("om.webhooks.{name}")))?;
+            webhook::parse(url).map_err(|error| error.context(format!("om.webhooks.{name}")))?;
         }
         for (name, address) in &self.kafka_topics {
-            ozone_rpc::kafka::parse(address).map_err(|error| error.context(format!("om.kafka_topics.{name}")))?;
+            kafka::parse(address).map_err(|error| error.context(format!("om.kafka_topics.{name}")))?;
             if self.webhooks.contains_key(name) {
                 return Err(Error::invalid(format!("om.kafka_topics.{name}: om.webhooks has this name too")));
             }

@@ -10,7 +10,6 @@
 //! - [`startup`]: the startup and shutdown steps that the roles share.
 //! - [`status`]: our errors as gRPC statuses.
 //! - [`status_http`]: metrics and health over HTTP.
-//! - [`webhook`], [`kafka`]: telling an HTTP server, or a topic of Kafka, of something.
 
 pub mod channel;
 pub mod data;
@@ -18,7 +17,6 @@ pub mod frame;
 #[cfg(test)]
 mod fuzz_test;
 pub mod grpc;
-pub mod kafka;
 pub mod listener;
 pub mod pacing;
 pub mod session;
@@ -27,7 +25,6 @@ pub mod stall;
 pub mod startup;
 pub mod status;
 pub mod status_http;
-pub mod webhook;
 
 /// Version of the software, told in greetings for logs.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

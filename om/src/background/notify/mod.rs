@@ -4,6 +4,9 @@
 //! Events are rows, written by the command that they tell of. One goes when everybody whom its bucket names for it has taken it; until then its bucket's
 //! others wait behind it, and other buckets' do not. What nobody takes for a day is dropped, and a bucket whose queue is full adds nothing to it ([`crate::core::event`]).
 
+pub(crate) mod kafka;
+pub(crate) mod webhook;
+
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -17,7 +20,6 @@ use ozone_common::time::Utc;
 use ozone_kvstore::{Direction, Read};
 use ozone_proto::om::v1::notification::Rule;
 use ozone_proto::om::v1::{Notification, SettingKind};
-use ozone_rpc::{kafka, webhook};
 use prost::Message;
 use serde_json::json;
 use tokio::sync::Mutex;
