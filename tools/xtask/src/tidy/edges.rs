@@ -18,6 +18,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("ozone-client", &["ozone-common", "ozone-ec", "ozone-md5", "ozone-proto", "ozone-rpc"]),
     ("ozone-ec", &["ozone-common"]),
     ("ozone-md5", &[]),
+    ("ozone-http-client", &[]),
     ("ozone-iam", &["ozone-common"]),
     // Of rpc a gateway takes what is about its own ports: which may be bound, and the status server.
     ("ozone-fs-gateway", &["ozone-common", "ozone-rpc", "ozone-client", "ozone-md5"]),

@@ -1,0 +1,170 @@
+//! Tests of the client against servers on the loopback interface.
+
+use std::sync::Arc;
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::pki_types::PrivateKeyDer;
+
+use super::*;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const HELLO: &str = "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhello";
+
+fn get(url: &str) -> Request<Bytes> {
+    Request::get(url).body(Bytes::new()).unwrap()
+}
+
+async fn listen(scheme: &str) -> (TcpListener, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("{scheme}://{}/path?a=b", listener.local_addr().unwrap());
+    (listener, url)
+}
+
+async fn read_until(stream: &mut (impl AsyncRead + Unpin), end: &str) -> String {
+    let mut request = Vec::new();
+    while !request.ends_with(end.as_bytes()) {
+        request.push(stream.read_u8().await.unwrap());
+    }
+    String::from_utf8(request).unwrap()
+}
+
+/// Sends a GET to a server that writes `response` and closes the connection.
+async fn fetch(limit: BodyLimit, response: &str) -> Result<Response<Bytes>, Error> {
+    let (listener, url) = listen("http").await;
+    let server = async move {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        read_until(&mut stream, "\r\n\r\n").await;
+        stream.write_all(response.as_bytes()).await.unwrap();
+    };
+    let client = Client::new(TIMEOUT, limit);
+    tokio::join!(client.send(get(&url)), server).0
+}
+
+/// Sends a GET to a server that writes `response` and stalls. Checks that the client closes the connection.
+async fn fetch_stalled(client: &Client, response: &str) -> Result<Response<Bytes>, Error> {
+    let (listener, url) = listen("http").await;
+    let server = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        read_until(&mut stream, "\r\n\r\n").await;
+        stream.write_all(response.as_bytes()).await.unwrap();
+        let next_byte = tokio::time::timeout(TIMEOUT, stream.read_u8()).await;
+        assert!(next_byte.expect("the client closes the connection").is_err());
+    };
+    tokio::join!(client.send(get(&url)), server).0
+}
+
+#[tokio::test]
+async fn sends_the_method_path_headers_and_body() {
+    let (listener, url) = listen("http").await;
+    let server = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        let request = read_until(&mut stream, "\r\n\r\n{}").await;
+        stream.write_all(HELLO.as_bytes()).await.unwrap();
+        request
+    };
+    let request = Request::post(&url).header("x-test", "1").body(Bytes::from("{}")).unwrap();
+    let client = Client::new(TIMEOUT, BodyLimit::Reject(100));
+    let (response, request) = tokio::join!(client.send(request), server);
+    assert_eq!(response.unwrap().into_body(), "hello");
+    assert!(request.starts_with("POST /path?a=b HTTP/1.1\r\n"), "{request}");
+    for header in [&format!("host: {}", listener.local_addr().unwrap()), "x-test: 1", "content-length: 2"] {
+        assert!(request.contains(&format!("\r\n{header}\r\n")), "{request}");
+    }
+}
+
+#[tokio::test]
+async fn returns_redirects_and_error_statuses_to_the_caller() {
+    for status in [302, 307, 404, 500] {
+        let response = format!("HTTP/1.1 {status} X\r\nlocation: /other\r\ncontent-length: 0\r\n\r\n");
+        assert_eq!(fetch(BodyLimit::Reject(0), &response).await.unwrap().status().as_u16(), status);
+    }
+}
+
+#[tokio::test]
+async fn applies_the_body_limit_to_every_framing() {
+    let chunked = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nhe\r\n3\r\nllo\r\n0\r\n\r\n";
+    for response in [HELLO, chunked, "HTTP/1.1 200 OK\r\n\r\nhello"] {
+        assert_eq!(fetch(BodyLimit::Reject(5), response).await.unwrap().into_body(), "hello");
+        assert!(matches!(fetch(BodyLimit::Reject(4), response).await, Err(Error::BodyTooLarge(4))));
+        assert_eq!(fetch(BodyLimit::Truncate(4), response).await.unwrap().into_body(), "hell");
+    }
+}
+
+#[tokio::test]
+async fn rejects_malformed_and_incomplete_responses() {
+    let limit = BodyLimit::Reject(100);
+    assert!(matches!(fetch(limit, "SSH-2.0\r\n").await, Err(Error::InvalidResponse(_))));
+    for response in ["", &HELLO[..HELLO.len() - 1]] {
+        assert!(matches!(fetch(limit, response).await, Err(Error::Transport(_))), "{response}");
+    }
+}
+
+#[tokio::test]
+async fn times_out_on_stalled_headers_and_on_a_stalled_body() {
+    let client = Client::new(Duration::from_secs(1), BodyLimit::Reject(100));
+    for response in ["", &HELLO[..HELLO.len() - 1]] {
+        assert!(matches!(fetch_stalled(&client, response).await, Err(Error::Timeout(_))), "{response}");
+    }
+}
+
+#[tokio::test]
+async fn does_not_wait_for_a_body_that_the_caller_ignores() {
+    let client = Client::new(TIMEOUT, BodyLimit::Truncate(0));
+    let response = fetch_stalled(&client, "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\n").await.unwrap();
+    assert!(response.status().is_success() && response.body().is_empty());
+}
+
+#[tokio::test]
+async fn rejects_other_schemes_and_relative_urls() {
+    let (_listener, ftp) = listen("ftp").await;
+    for url in [ftp.as_str(), "/path"] {
+        let result = Client::new(TIMEOUT, BodyLimit::Reject(0)).send(get(url)).await;
+        assert!(matches!(result, Err(Error::Transport(_))), "{url}");
+    }
+}
+
+#[tokio::test]
+async fn https_requires_a_trusted_certificate_for_the_host() {
+    for (name, is_trusted, succeeds) in [("127.0.0.1", true, true), ("127.0.0.1", false, false), ("other", true, false)]
+    {
+        let certified = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
+        let key = PrivateKeyDer::Pkcs8(certified.signing_key.serialize_der().into());
+        let config = ServerConfig::builder_with_provider(tls::provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![certified.cert.der().clone()], key)
+            .unwrap();
+        let (listener, url) = listen("https").await;
+        let server = async {
+            let (stream, _) = listener.accept().await.unwrap();
+            let Ok(mut stream) = TlsAcceptor::from(Arc::new(config)).accept(stream).await else { return false };
+            read_until(&mut stream, "\r\n\r\n").await;
+            stream.write_all(HELLO.as_bytes()).await.unwrap();
+            stream.flush().await.unwrap();
+            true
+        };
+        let unrelated = rcgen::generate_simple_self_signed(["unrelated".to_owned()]).unwrap();
+        let ca = if is_trusted { certified.cert.pem() } else { unrelated.cert.pem() };
+        let client = Client::new(TIMEOUT, BodyLimit::Reject(100)).with_extra_ca(ca.as_bytes()).unwrap();
+        let (result, handshake_completed) = tokio::join!(client.send(get(&url)), server);
+        assert_eq!(handshake_completed, succeeds, "{name}: {result:?}");
+        if succeeds {
+            assert_eq!(result.unwrap().into_body(), "hello");
+        } else {
+            let message = result.unwrap_err().to_string();
+            assert!(message.contains("invalid peer certificate"), "{message}");
+        }
+    }
+}
+
+#[test]
+fn rejects_a_missing_or_malformed_ca_certificate() {
+    for pem in ["", "text", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"] {
+        let result = Client::new(TIMEOUT, BodyLimit::Reject(0)).with_extra_ca(pem.as_bytes());
+        assert!(matches!(result, Err(Error::InvalidCa(_))), "{pem}");
+    }
+}
