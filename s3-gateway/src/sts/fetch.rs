@@ -1,23 +1,12 @@
 //! Gets a small document that an admin named: out of a file, or over HTTP, with TLS as this machine trusts it.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, StatusCode, Uri, header};
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::client::conn::http1::handshake;
-use hyper_util::rt::TokioIo;
 use ozone_common::env::Env;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore};
-
-use crate::tls::provider;
+use ozone_http_client::{BodyLimit, Client};
 
 /// How long a server may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,52 +29,13 @@ pub(super) async fn fetch(from: &str, env: &Env) -> Result<Bytes, String> {
     if let Some(path) = from.strip_prefix("file:") {
         return env.disk.read(Path::new(path)).map(Bytes::from).map_err(|error| error.to_string());
     }
-    let uri: Uri = from.parse().map_err(|error| format!("no URL: {error}"))?;
-    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-    let is_secure = uri.scheme_str() == Some("https");
-    let port = uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
-    let answer = async {
-        let stream = TcpStream::connect((host.as_str(), port)).await.map_err(|error| error.to_string())?;
-        if !is_secure {
-            return get(stream, &uri).await;
-        }
-        let name = ServerName::try_from(host.clone()).map_err(|error| error.to_string())?;
-        let stream = TlsConnector::from(trust()?).connect(name, stream).await.map_err(|error| error.to_string())?;
-        get(stream, &uri).await
-    };
-    timeout(TIMEOUT, answer).await.unwrap_or_else(|_| Err(format!("no answer within {TIMEOUT:?}")))
-}
-
-/// Whom this machine trusts, as it does now: documents are asked for every few minutes.
-fn trust() -> Result<Arc<ClientConfig>, String> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let config = ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?;
-    Ok(Arc::new(config.with_root_certificates(roots).with_no_client_auth()))
-}
-
-async fn get<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(stream: S, uri: &Uri) -> Result<Bytes, String> {
-    let request = Request::get(uri.path_and_query().map_or("/", |path| path.as_str()))
-        .header(header::HOST, uri.authority().map_or("", |authority| authority.as_str()))
-        .header(header::ACCEPT, "application/json")
-        .body(Empty::<Bytes>::new())
-        .map_err(|error| error.to_string())?;
-    let (mut sender, connection) = handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
-    let answer = async {
-        let (parts, body) = sender.send_request(request).await.map_err(|error| error.to_string())?.into_parts();
-        let body = Limited::new(body, LENGTH_MAX).collect().await.map_err(|error| error.to_string())?;
-        match parts.status {
-            StatusCode::OK => Ok(body.to_bytes()),
-            status => Err(format!("it answered {status}")),
-        }
-    };
-    // The connection is driven until the answer is whole; it may end before that is read.
-    tokio::pin!(answer);
-    tokio::select! {
-        answer = &mut answer => answer,
-        _ = connection => answer.await,
+    let request = Request::get(from).header(header::ACCEPT, "application/json").body(Bytes::new());
+    let request = request.map_err(|error| format!("no URL: {error}"))?;
+    let response = Client::new(TIMEOUT, BodyLimit::Reject(LENGTH_MAX)).send(request).await;
+    let response = response.map_err(|error| error.to_string())?;
+    match response.status() {
+        StatusCode::OK => Ok(response.into_body()),
+        status => Err(format!("it answered {status}")),
     }
 }
 

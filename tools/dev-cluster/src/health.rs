@@ -1,15 +1,14 @@
 //! How a role feels: its `/health/ready`, asked over HTTP.
 
-use std::io;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
+use bytes::Bytes;
+use http::{Request, StatusCode};
+use ozone_http_client::{BodyLimit, Client, Error};
 
 /// LIMIT: time for one question, bytes of an answer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
-const ANSWER_MAX: u64 = 64 << 10;
+const ANSWER_MAX: usize = 64 << 10;
 
 /// What a role answered.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -34,29 +33,28 @@ impl std::fmt::Display for Health {
 
 /// Asks the role whose status server is at `address` (`host:port`).
 pub async fn ask(address: &str) -> Health {
-    match timeout(ASK_TIMEOUT, get(address, "/health/ready")).await {
-        Ok(Ok((200, _))) => Health::Ready,
-        Ok(Ok((503, text))) => Health::Waiting(text.lines().map(str::to_owned).collect()),
-        Ok(Ok((status, _))) => Health::Silent(format!("status {status}")),
-        Ok(Err(error)) => Health::Silent(error.to_string()),
-        Err(_) => Health::Silent(format!("no answer within {} s", ASK_TIMEOUT.as_secs())),
+    let request = match Request::get(format!("http://{address}/health/ready")).body(Bytes::new()) {
+        // Without a valid port, the client would connect to port 80.
+        Ok(request) if request.uri().port().is_some() => request,
+        _ => return Health::Silent(format!("invalid address `{address}`: expected host:port")),
+    };
+    match Client::new(ASK_TIMEOUT, BodyLimit::Truncate(ANSWER_MAX)).send(request).await {
+        Ok(response) => match response.status() {
+            StatusCode::OK => Health::Ready,
+            StatusCode::SERVICE_UNAVAILABLE => {
+                Health::Waiting(String::from_utf8_lossy(response.body()).lines().map(str::to_owned).collect())
+            }
+            status => Health::Silent(format!("status {}", status.as_u16())),
+        },
+        Err(Error::InvalidResponse(_)) => Health::Silent("not an HTTP answer".to_owned()),
+        Err(Error::Timeout(_)) => Health::Silent(format!("no answer within {} s", ASK_TIMEOUT.as_secs())),
+        Err(error) => Health::Silent(error.to_string()),
     }
-}
-
-async fn get(address: &str, path: &str) -> io::Result<(u16, String)> {
-    let mut stream = TcpStream::connect(address).await?;
-    let request = format!("GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    let mut answer = String::new();
-    stream.take(ANSWER_MAX).read_to_string(&mut answer).await?;
-    let malformed = || io::Error::new(io::ErrorKind::InvalidData, "not an HTTP answer");
-    let (head, body) = answer.split_once("\r\n\r\n").ok_or_else(malformed)?;
-    let status = head.strip_prefix("HTTP/1.1 ").and_then(|rest| rest.get(..3)?.parse().ok()).ok_or_else(malformed)?;
-    Ok((status, body.to_owned()))
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
     use super::*;

@@ -2,15 +2,11 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::header::{self, HeaderValue};
-use http::{Method, Request, Uri};
-use http_body_util::Full;
-use hyper::body::Bytes;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use http::{Request, Uri};
 use ozone_common::{Error, ErrorCode};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
+use ozone_http_client::{BodyLimit, Client};
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
@@ -32,32 +28,12 @@ pub fn parse(url: &str) -> Result<Uri, Error> {
 /// `Unavailable` where the server cannot be reached or does not answer with success within `patience`.
 pub async fn post(uri: &Uri, document: Bytes, patience: Duration) -> Result<(), Error> {
     let failed = |why: String| Error::new(ErrorCode::Unavailable, format!("{uri}: {why}"));
-    let sent = async {
-        let (host, port) = (uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(80));
-        // Brackets are how URLs write addresses of version 6.
-        let address = (host.trim_matches(['[', ']']), port);
-        let stream = TcpStream::connect(address).await.map_err(|error| failed(error.to_string()))?;
-        let (mut sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(|error| failed(error.to_string()))?;
-        let path = uri.path_and_query().map_or("/", |path| path.as_str());
-        let request = Request::builder()
-            .method(Method::POST)
-            .uri(path)
-            .header(header::HOST, uri.authority().map_or(host, |authority| authority.as_str()))
-            .header(header::CONTENT_TYPE, JSON)
-            .body(Full::new(document))
-            .map_err(|error| failed(error.to_string()))?;
-        let answer = sender.send_request(request);
-        tokio::pin!(answer);
-        // The answer's body is of no interest. A connection that has ended may have brought its head.
-        let answer = tokio::select! {
-            answer = &mut answer => answer,
-            _ = connection => answer.await,
-        };
-        let status = answer.map_err(|error| failed(error.to_string()))?.status();
-        if status.is_success() { Ok(()) } else { Err(failed(format!("it answered {status}"))) }
-    };
-    timeout(patience, sent).await.unwrap_or_else(|_| Err(failed(format!("no answer within {patience:?}"))))
+    let request = Request::post(uri).header(header::CONTENT_TYPE, JSON).body(document);
+    let request = request.map_err(|error| failed(error.to_string()))?;
+    // Only the status matters, so the client does not wait for the response body.
+    let response = Client::new(patience, BodyLimit::Truncate(0)).send(request).await;
+    let status = response.map_err(|error| failed(error.to_string()))?.status();
+    if status.is_success() { Ok(()) } else { Err(failed(format!("it answered {status}"))) }
 }
 
 #[cfg(test)]

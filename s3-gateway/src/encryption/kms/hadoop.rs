@@ -14,16 +14,12 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use http::header::{CONTENT_TYPE, HOST};
+use http::header::CONTENT_TYPE;
 use http::{Method, Request, StatusCode, Uri};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1::handshake;
-use hyper_util::rt::TokioIo;
 use ozone_common::env::{Clock, Env};
+use ozone_http_client::{BodyLimit, Client};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 
 use super::{Kms, KmsError};
 use crate::encryption::wrap::DataKey;
@@ -125,28 +121,13 @@ impl HadoopKms {
         let failed = |error: String| KmsError::Failed(format!("KMS at {}: {error}", self.authority));
         let request = Request::builder()
             .method(method)
-            .uri(format!("{}/v1/{rest}&{}", self.path, self.query))
-            .header(HOST, &self.authority)
+            .uri(format!("http://{}{}/v1/{rest}&{}", self.authority, self.path, self.query))
             .header(CONTENT_TYPE, "application/json")
-            .body(Full::new(body))
+            .body(body)
             .map_err(|error| failed(error.to_string()))?;
-        let exchange = async {
-            let stream = TcpStream::connect(&self.authority).await.map_err(|error| error.to_string())?;
-            let (mut sender, connection) = handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
-            let answer = async {
-                let answer = sender.send_request(request).await.map_err(|error| error.to_string())?;
-                let (parts, body) = answer.into_parts();
-                let body = Limited::new(body, ANSWER_MAX).collect().await.map_err(|error| error.to_string())?;
-                Ok::<_, String>((parts.status, body.to_bytes()))
-            };
-            // The connection ends with the answer, and is driven until then.
-            tokio::select! {
-                answer = answer => answer,
-                ended = connection => Err(format!("the connection ended: {ended:?}")),
-            }
-        };
-        let answer = timeout(TIMEOUT, exchange).await.map_err(|_| failed("no answer in time".to_owned()))?;
-        let (status, body) = answer.map_err(failed)?;
+        let response = Client::new(TIMEOUT, BodyLimit::Reject(ANSWER_MAX)).send(request).await;
+        let response = response.map_err(|error| failed(error.to_string()))?;
+        let (status, body) = (response.status(), response.into_body());
         let text = || String::from_utf8_lossy(&body);
         match status {
             StatusCode::OK => Ok(body),
@@ -213,9 +194,11 @@ mod tests {
     use std::convert::Infallible;
 
     use super::*;
+    use http_body_util::{BodyExt, Full};
     use hyper::body::Incoming;
     use hyper::server::conn::http1;
     use hyper::service::service_fn;
+    use hyper_util::rt::TokioIo;
     use ozone_common::env::ManualClock;
     use tokio::net::TcpListener;
 

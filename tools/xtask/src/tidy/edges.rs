@@ -12,7 +12,18 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("ozone-kvstore", &["ozone-common"]),
     ("ozone-consensus", &["ozone-common", "ozone-proto", "ozone-rpc", "ozone-kvstore"]),
     // It takes no policy that gateways could not read.
-    ("ozone-om", &["ozone-common", "ozone-proto", "ozone-rpc", "ozone-consensus", "ozone-kvstore", "ozone-iam"]),
+    (
+        "ozone-om",
+        &[
+            "ozone-common",
+            "ozone-proto",
+            "ozone-rpc",
+            "ozone-consensus",
+            "ozone-kvstore",
+            "ozone-iam",
+            "ozone-http-client",
+        ],
+    ),
     ("ozone-scm", ROLE),
     ("ozone-datanode", &["ozone-common", "ozone-ec", "ozone-proto", "ozone-rpc", "ozone-consensus", "ozone-kvstore"]),
     ("ozone-client", &["ozone-common", "ozone-ec", "ozone-md5", "ozone-proto", "ozone-rpc"]),
@@ -22,11 +33,11 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("ozone-iam", &["ozone-common"]),
     // Of rpc a gateway takes what is about its own ports: which may be bound, and the status server.
     ("ozone-fs-gateway", &["ozone-common", "ozone-rpc", "ozone-client", "ozone-md5"]),
-    ("ozone-s3-gateway", &["ozone-common", "ozone-rpc", "ozone-client", "ozone-md5", "ozone-iam"]),
+    ("ozone-s3-gateway", &["ozone-common", "ozone-rpc", "ozone-client", "ozone-md5", "ozone-iam", "ozone-http-client"]),
     ("ozone-object-store", &["ozone-common", "ozone-client"]),
     ("ozone-bench", &["ozone-common", "ozone-client"]),
     ("ozone-server", ALL),
-    ("ozone-cluster", &["ozone-common", "ozone-consensus", "ozone-client", "ozone-server"]),
+    ("ozone-cluster", &["ozone-common", "ozone-consensus", "ozone-client", "ozone-http-client", "ozone-server"]),
     (
         "ozone-sim",
         &[
