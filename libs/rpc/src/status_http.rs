@@ -4,17 +4,21 @@
 //! line. Lines that begin with `warning:` may follow; they do not affect the status.
 //! The server takes few connections, reads no bodies and gives slow callers little time, so that whoever reaches
 //! it cannot harm the role.
+//!
+//! An axum router handles the requests. Connections are served with hyper directly, because `axum::serve` has no
+//! settings for the connection limit, the timeouts or the buffer size.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{Method, Request, Response, StatusCode, header};
-use http_body_util::Full;
-use hyper::body::{Bytes, Incoming};
+use axum::Router;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use http::{Method, StatusCode, header};
 use hyper::server::conn::http1;
-use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
 use ozone_common::telemetry::render_metrics;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
@@ -45,21 +49,18 @@ pub fn serve_with_warnings(
     shutdown: CancellationToken,
 ) -> JoinHandle<()> {
     ozone_common::telemetry::install_metrics();
+    let router = router(Checks { ready, warnings });
     tokio::spawn(listener::accept(listener, CONNECTIONS_MAX, "status", shutdown.clone(), move |stream| {
-        serve_connection(stream, ready.clone(), warnings.clone(), shutdown.clone())
+        serve_connection(stream, router.clone(), shutdown.clone())
     }))
 }
 
-async fn serve_connection(stream: TcpStream, ready: Ready, warnings: Ready, shutdown: CancellationToken) {
-    let service = service_fn(move |request| {
-        let response = answer(&request, &ready, &warnings);
-        async move { Ok::<_, Infallible>(response) }
-    });
+async fn serve_connection(stream: TcpStream, router: Router, shutdown: CancellationToken) {
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(16 << 10)
-        .serve_connection(TokioIo::new(stream), service);
+        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
     tokio::pin!(connection);
     let ended = tokio::time::timeout(CONNECTION_TIMEOUT, async {
         tokio::select! {
@@ -75,29 +76,43 @@ async fn serve_connection(stream: TcpStream, ready: Ready, warnings: Ready, shut
     }
 }
 
-fn answer(request: &Request<Incoming>, ready: &Ready, warnings: &Ready) -> Response<Full<Bytes>> {
-    let (status, text) = if !matches!(*request.method(), Method::GET | Method::HEAD) {
-        (StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD\n".to_owned())
-    } else {
-        match request.uri().path() {
-            "/metrics" => (StatusCode::OK, render_metrics()),
-            "/health/live" => (StatusCode::OK, "live\n".to_owned()),
-            "/health/ready" => {
-                let (status, mut lines) = match ready() {
-                    reasons if reasons.is_empty() => (StatusCode::OK, vec!["ready".to_owned()]),
-                    reasons => (StatusCode::SERVICE_UNAVAILABLE, reasons),
-                };
-                lines.extend(warnings().iter().map(|warning| format!("warning: {warning}")));
-                (status, lines.join("\n") + "\n")
-            }
-            _ => (StatusCode::NOT_FOUND, "there are /metrics, /health/live and /health/ready\n".to_owned()),
-        }
+/// The callbacks behind `/health/ready`.
+#[derive(Clone)]
+struct Checks {
+    ready: Ready,
+    warnings: Ready,
+}
+
+fn router(checks: Checks) -> Router {
+    Router::new()
+        .route("/metrics", get(|| async { text_response(StatusCode::OK, render_metrics()) }))
+        .route("/health/live", get(|| async { text_response(StatusCode::OK, "live\n") }))
+        .route("/health/ready", get(readiness))
+        .method_not_allowed_fallback(unmatched)
+        .fallback(unmatched)
+        .with_state(checks)
+}
+
+async fn readiness(State(Checks { ready, warnings }): State<Checks>) -> Response {
+    let (status, mut lines) = match ready() {
+        reasons if reasons.is_empty() => (StatusCode::OK, vec!["ready".to_owned()]),
+        reasons => (StatusCode::SERVICE_UNAVAILABLE, reasons),
     };
-    let mut response = Response::new(Full::new(Bytes::from(text)));
-    *response.status_mut() = status;
-    let text_type = header::HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-    response.headers_mut().insert(header::CONTENT_TYPE, text_type);
-    response
+    lines.extend(warnings().iter().map(|warning| format!("warning: {warning}")));
+    text_response(status, lines.join("\n") + "\n")
+}
+
+/// Responds to a request that matches no route. An unsupported method gets 405 even if the path is unknown.
+async fn unmatched(method: Method) -> Response {
+    if matches!(method, Method::GET | Method::HEAD) {
+        text_response(StatusCode::NOT_FOUND, "there are /metrics, /health/live and /health/ready\n")
+    } else {
+        text_response(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD\n")
+    }
+}
+
+fn text_response(status: StatusCode, text: impl Into<String>) -> Response {
+    (status, [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text.into()).into_response()
 }
 
 #[cfg(test)]
@@ -145,6 +160,11 @@ mod tests {
                 .await
                 .starts_with("HTTP/1.1 405")
         );
+        let unknown = ask(address, "POST /conf HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
+        assert!(unknown.starts_with("HTTP/1.1 405") && unknown.ends_with("only GET and HEAD\n"), "{unknown}");
+        let head = ask(address, "HEAD /health/live HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
+        assert!(head.starts_with("HTTP/1.1 200") && head.ends_with("\r\n\r\n"), "{head}");
+        assert!(head.contains("content-type: text/plain; version=0.0.4; charset=utf-8\r\n"), "{head}");
         assert!(ask(address, "nonsense\r\n\r\n").await.starts_with("HTTP/1.1 400"));
 
         // A connection that idles does not keep the role from stopping.
