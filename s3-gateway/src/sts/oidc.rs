@@ -1,12 +1,15 @@
 //! Who somebody is by the word of an identity provider that an admin chose (OpenID Connect Core 1.0 §3.1.3.7; its tokens are RFC 7519, signed by RFC 7515 and 7518 with keys of RFC 7517).
+//!
+//! The `jsonwebtoken` crate verifies signatures. This module checks the claims itself, because the crate's validation
+//! reads the system clock instead of the injected one.
 
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use jsonwebtoken::{Algorithm, DecodingKey};
 use ozone_common::env::Env;
 use parking_lot::Mutex;
-use ring::signature::{ECDSA_P256_SHA256_FIXED, RSA_PKCS1_2048_8192_SHA256, RsaPublicKeyComponents, UnparsedPublicKey};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use tokio::sync::Mutex as AsyncMutex;
@@ -94,23 +97,16 @@ impl Key {
     }
 
     /// Whether it made the signature. The algorithm is that of the key: what the token says must agree.
-    fn verifies(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> bool {
-        match (self, algorithm) {
-            (Self::Rsa { n, e, .. }, "RS256") => match (BASE64.decode(n), BASE64.decode(e)) {
-                (Ok(n), Ok(e)) => {
-                    RsaPublicKeyComponents { n, e }.verify(&RSA_PKCS1_2048_8192_SHA256, message, signature).is_ok()
-                }
-                _ => false,
-            },
-            (Self::Ec { crv, x, y, .. }, "ES256") if crv == "P-256" => match (BASE64.decode(x), BASE64.decode(y)) {
-                (Ok(x), Ok(y)) => {
-                    let point = [&[4][..], &x, &y].concat();
-                    UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).verify(message, signature).is_ok()
-                }
-                _ => false,
-            },
-            _ => false,
-        }
+    fn verifies(&self, algorithm: &str, message: &[u8], signature_base64: &str) -> bool {
+        let (key, algorithm) = match (self, algorithm) {
+            (Self::Rsa { n, e, .. }, "RS256") => (DecodingKey::from_rsa_components(n, e), Algorithm::RS256),
+            (Self::Ec { crv, x, y, .. }, "ES256") if crv == "P-256" => {
+                (DecodingKey::from_ec_components(x, y), Algorithm::ES256)
+            }
+            _ => return false,
+        };
+        // A malformed key verifies nothing.
+        matches!(key.and_then(|key| jsonwebtoken::crypto::verify(signature_base64, message, &key, algorithm)), Ok(true))
     }
 }
 
@@ -214,9 +210,10 @@ impl Provider {
         let (header, claims) = message.split_once('.').ok_or_else(malformed)?;
         let header: Header =
             serde_json::from_slice(&decode(header)?).map_err(|_| invalid("the token's header is none"))?;
-        let signature = decode(signature)?;
+        // Reject a malformed signature before it can cause a request to the provider.
+        decode(signature)?;
         let keys = self.keys(header.kid.as_deref()).await?;
-        if !keys.iter().any(|key| key.verifies(&header.alg, message.as_bytes(), &signature)) {
+        if !keys.iter().any(|key| key.verifies(&header.alg, message.as_bytes(), signature)) {
             return Err(invalid("the token is not signed by the identity provider with RS256 or ES256"));
         }
         let claims = serde_json::from_slice(&decode(claims)?).map_err(|_| invalid("the token has no claims"))?;
@@ -343,9 +340,9 @@ mod tests {
                          AfaJqQg2dsC_DPjwC6GxlRZm8nPvaQ7GlMLQya48c37h39gOEWQoW7uslPQKuIWYa3oT5CWW-QWEOGklwaJYTaI00viyQMj5tvrm\
                          Q4Qptv96-QtAW7Jr9o9ijfT4gnM_4zKqVkhG_ALwnA";
         let key: Key = serde_json::from_value(json!({"kty": "RSA", "e": "AQAB", "n": modulus})).unwrap();
-        let (message, signature) = (b"header.claims", BASE64.decode(signature).unwrap());
-        assert!(key.verifies("RS256", message, &signature));
-        assert!(!key.verifies("ES256", message, &signature) && !key.verifies("none", message, &signature));
-        assert!(!key.verifies("RS256", &message[1..], &signature));
+        let message = b"header.claims";
+        assert!(key.verifies("RS256", message, signature));
+        assert!(!key.verifies("ES256", message, signature) && !key.verifies("none", message, signature));
+        assert!(!key.verifies("RS256", &message[1..], signature));
     }
 }
