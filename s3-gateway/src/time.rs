@@ -1,6 +1,12 @@
 //! Points in time as S3's clients write them: HTTP dates, ISO 8601 in documents, the basic form in signatures.
 //!
 //! All are UTC. Milliseconds since 1970 are the domain's form.
+//!
+//! This module does not use `httpdate` or `chrono`, because they accept and produce different dates:
+//!
+//! - `httpdate` rejects the `UTC`, `+0000` and `-0000` zones that S3 clients send. It also panics on a date after the
+//!   year 9999, which the expiry date of a lifecycle rule can be.
+//! - `chrono` accepts leap seconds and arbitrary zone offsets, and rejects a date whose weekday is wrong.
 
 use ozone_common::time::Utc;
 

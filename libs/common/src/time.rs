@@ -1,4 +1,7 @@
 //! Moments as the calendar names them, in UTC.
+//!
+//! This module does not use `chrono`, because [`Utc::from_ms`] is a `const fn` that accepts every `u64`. `chrono` has
+//! a smaller range, and its accessors for the calendar fields are not `const`.
 
 use std::fmt;
 

@@ -1,4 +1,7 @@
 //! `multipart/form-data` as browsers send it (RFC 7578): fields first, and then the file, which is not kept but read as it comes.
+//!
+//! This module does not use `multer`. That crate copies from the body into its buffer for as long as data is ready, so
+//! only the size of the whole upload bounds its memory use. It also cannot limit the bytes before the file as S3 does.
 
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
