@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
-use crate::copy::Foreground;
+use crate::throttle::Foreground;
 
 /// Requests of the block transport.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -15,13 +15,14 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::config::Config;
-use crate::copy::{Copier, Decoder, Foreground, Pace};
+use crate::heartbeat::{Hub, MarkFile, Orders, Presence, Reporter, TermGuard};
 use crate::identity::Identity;
 use crate::metrics::ReportMetrics;
-use crate::report::{Hub, MarkFile, Orders, Presence, Reporter, TermGuard};
+use crate::replication::{Copier, Decoder};
 use crate::service::access::Access;
 use crate::service::data::DataService;
 use crate::store::{Options, Owner, Store, VolumeConfig};
+use crate::throttle::{Foreground, Pace};
 use crate::together;
 use crate::volume::VolumeFolder;
 

@@ -28,11 +28,12 @@ use tokio_util::task::TaskTracker;
 
 use super::access::Access;
 use super::window::{InFlight, Window, Windows};
+use super::write_session::Session;
 use crate::config::Config;
-use crate::copy::{Decoder, Foreground, Kind, Pace};
 use crate::metrics::{Op, ServiceMetrics};
+use crate::replication::Decoder;
 use crate::store::{self, Durability, NewReplica, Seal, Store, Writer};
-use crate::write::session::Session;
+use crate::throttle::{Foreground, Kind, Pace};
 
 /// LIMIT: reads of one connection that hold a piece in memory at a time.
 pub(super) const READS_PER_CONNECTION: usize = 8;

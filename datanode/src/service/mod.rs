@@ -4,3 +4,4 @@ pub(crate) mod access;
 pub(crate) mod data;
 mod read;
 mod window;
+mod write_session;

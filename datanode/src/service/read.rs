@@ -19,9 +19,9 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::data::{Answer, Connection, DataService, respond};
-use crate::copy::{Kind, Pace};
 use crate::metrics::ServiceMetrics;
 use crate::store::{Piece, Read, ReadPlan};
+use crate::throttle::{Kind, Pace};
 
 /// LIMIT: pieces that a client's read gets in one turn at the disk: each change of threads costs as much as a piece.
 const PIECES_PER_TURN: u32 = 4;

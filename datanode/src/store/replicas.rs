@@ -7,8 +7,8 @@ use ozone_common::id::{BlockId, ContainerId};
 use ozone_common::{Error, ErrorCode};
 
 use super::{LocalRange, NewReplica, Store};
-use crate::container::remove;
-use crate::container::replica::{Damage, Leaving, Phase};
+use crate::replica::remove;
+use crate::replica_state::{Damage, Leaving, Phase};
 
 /// A block of a CLOSED replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -68,7 +68,7 @@ impl Store {
         next = deleted.get(limit).map(|(first, _)| first.local()).or(next);
         deleted.truncate(limit);
         rows.retain(|(block, _)| next.is_none_or(|next| block.local() < next));
-        let stored = |(block, row): (BlockId, crate::block::row::BlockRow)| StoredBlock {
+        let stored = |(block, row): (BlockId, crate::format::row::BlockRow)| StoredBlock {
             block,
             epoch: row.epoch,
             length: row.length,

@@ -1,8 +1,8 @@
-//! Adds blocks to a closed replica, for a merge (`copy/merge.rs`).
+//! Adds blocks to a closed replica, for a merge (`replication/merge.rs`).
 //!
 //! The replica stays CLOSED, readable and listable throughout, and its digest follows every block. Each block is
 //! durable before it counts, so a crash loses at most the blocks in flight. A block replaces an unfinished attempt, and
-//! a version under a lower epoch (`block/edit.rs`).
+//! a version under a lower epoch (`index/edit.rs`).
 
 use std::sync::Arc;
 
@@ -13,9 +13,9 @@ use parking_lot::Mutex;
 
 use super::replicas::missing;
 use super::{Durability, Place, Store, StoredBlock, Writer, pushed, verify};
-use crate::block::queue::{Job, Refused};
-use crate::container::close::end_segments;
-use crate::container::replica::{OpenBlock, OpenState};
+use crate::replica::close::end_segments;
+use crate::replica_state::{OpenBlock, OpenState};
+use crate::volume::write_queue::{Job, Refused};
 
 impl Store {
     fn restore_place(&self, container: ContainerId) -> Result<Place, Error> {

@@ -9,10 +9,10 @@ use ozone_common::limits::{BLOCK_LENGTH_MAX, BYTES_PER_CHECKSUM, FRAME_PAYLOAD_M
 use ozone_common::{Error, ErrorCode};
 
 use super::{submit, verify};
-use crate::block::queue::Job;
-use crate::container::replica::{self, Replica, State, WriterState};
-use crate::container::shared::Shared;
+use crate::replica::registry::Shared;
+use crate::replica_state::{self, Replica, State, WriterState};
 use crate::volume::DiskVolume;
+use crate::volume::write_queue::Job;
 
 /// The one writer of an open block, in the order of its calls.
 ///
@@ -21,7 +21,7 @@ pub struct Writer {
     shared: Arc<Shared>,
     volume: Arc<DiskVolume>,
     replica: Arc<Replica>,
-    open: Arc<replica::OpenBlock>,
+    open: Arc<replica_state::OpenBlock>,
     /// A merge adds the block to a closed replica.
     restores: bool,
 }
@@ -31,7 +31,7 @@ impl Writer {
         shared: Arc<Shared>,
         volume: Arc<DiskVolume>,
         replica: Arc<Replica>,
-        open: Arc<replica::OpenBlock>,
+        open: Arc<replica_state::OpenBlock>,
     ) -> Self {
         Self { shared, volume, replica, open, restores: false }
     }

@@ -8,7 +8,7 @@ use ozone_common::env::{Disk, DiskFile};
 use ozone_common::id::ContainerId;
 use parking_lot::Mutex;
 
-use crate::container::replica::Replica;
+use crate::replica_state::Replica;
 
 /// LIMIT: files open for reading, per volume.
 const FILES_MAX: usize = 512;

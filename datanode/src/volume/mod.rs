@@ -16,8 +16,11 @@ mod accesses;
 mod files;
 mod identity;
 mod media;
+pub(crate) mod pressure;
 mod removed;
 mod tables;
+pub(crate) mod tasks;
+pub(crate) mod write_queue;
 
 pub(crate) use accesses::Accesses;
 pub(crate) use files::Files;
@@ -38,11 +41,11 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use self::media::media_of;
+use self::pressure::Pressure;
 use self::removed::Removed;
-use crate::block::index::{self, Index};
-use crate::block::pressure::Pressure;
-use crate::block::queue::Queue;
-use crate::container::todo::Todos;
+use self::tasks::Todos;
+use self::write_queue::Queue;
+use crate::index::{self, Index};
 use crate::store::{Owner, VolumeConfig, VolumeReport};
 
 /// Opens the tables of an index in a folder, made where they are absent.

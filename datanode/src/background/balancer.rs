@@ -1,0 +1,192 @@
+//! Moves closed replicas from fuller to emptier disk volumes of this datanode, slowly. As HDFS's disk balancer, but by itself.
+//!
+//! Replicas stay on the class of media that they are on: they may have been asked to be there.
+//!
+//! New ones go where there is most room, so that disks fill alike; a disk that was added, or replaced, has to be filled by moving.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ozone_common::id::ContainerId;
+use ozone_common::media::Media;
+
+use super::pace::Pace;
+use crate::replica::registry::Shared;
+use crate::replica::relocate;
+use crate::volume::DiskVolume;
+
+/// How often it is looked whether there is something to do.
+const TICK: Duration = Duration::from_secs(10);
+/// What the steps of a move are given, in which lanes do their part. Deletes wait meanwhile.
+const NEXT: Duration = Duration::from_millis(10);
+
+/// Space of a disk volume in use, bytes.
+#[derive(Clone, Copy, Debug)]
+struct Space {
+    volume: usize,
+    capacity: u64,
+    available: u64,
+}
+
+impl Space {
+    /// Part of it that is taken, by whomever, once `bytes` more are.
+    fn fullness(&self, bytes: i64) -> f64 {
+        1.0 - (self.available as f64 - bytes as f64) / self.capacity as f64
+    }
+}
+
+/// A replica that may be moved.
+#[derive(Clone, Copy, Debug)]
+struct Movable {
+    container: ContainerId,
+    volume: usize,
+    bytes: u64,
+}
+
+/// What to move next, and to which disk volume: where one is fuller or emptier than all together by more than `threshold`, the largest replica of the fullest that does
+/// not make the emptiest the fuller one. Pure.
+fn plan(volumes: &[Space], replicas: &[Movable], threshold: f64) -> Option<(ContainerId, usize)> {
+    let by_fullness = |a: &&Space, b: &&Space| a.fullness(0).total_cmp(&b.fullness(0));
+    let (emptiest, fullest) = (volumes.iter().min_by(by_fullness)?, volumes.iter().max_by(by_fullness)?);
+    let sum = |of: fn(&Space) -> u64| volumes.iter().map(of).sum();
+    let all = Space { volume: 0, capacity: sum(|space| space.capacity), available: sum(|space| space.available) };
+    let off = (fullest.fullness(0) - all.fullness(0)).max(all.fullness(0) - emptiest.fullness(0));
+    if off <= threshold {
+        return None;
+    }
+    let evens = |replica: &&Movable| {
+        let bytes = replica.bytes as i64;
+        replica.volume == fullest.volume && bytes > 0 && fullest.fullness(-bytes) >= emptiest.fullness(bytes)
+    };
+    let largest = replicas.iter().filter(evens).max_by_key(|replica| (replica.bytes, replica.container))?;
+    Some((largest.container, emptiest.volume))
+}
+
+/// See the module.
+pub(crate) struct Balancer {
+    shared: Arc<Shared>,
+    pace: Pace,
+    /// What could not be moved, for whatever reason: all others have their turn before it.
+    passed_over: BTreeSet<ContainerId>,
+}
+
+impl Balancer {
+    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+        let pace = Pace::new(shared.options.balancer_bandwidth);
+        Self { shared, pace, passed_over: BTreeSet::new() }
+    }
+
+    /// Works until the store stops.
+    pub(crate) fn run(mut self) {
+        loop {
+            let pause = if relocate::go_on(&self.shared) {
+                NEXT
+            } else if self.step() {
+                Duration::ZERO
+            } else {
+                TICK
+            };
+            if self.shared.pause(pause) {
+                return;
+            }
+        }
+    }
+
+    /// Copies the next replica, where one is to be moved. False where there is nothing to do for now.
+    pub(crate) fn step(&mut self) -> bool {
+        let Self { shared, pace, passed_over } = self;
+        if shared.relocation.lock().is_some() {
+            return false;
+        }
+        let spaces = |media| -> Vec<Space> {
+            let of_it = shared.volumes().filter(|volume| volume.media == media);
+            let space = |volume: &Arc<DiskVolume>| {
+                let report = volume.report();
+                let is_used = report.failed.is_none() && report.capacity_bytes > 0;
+                is_used.then_some(Space {
+                    volume: volume.number,
+                    capacity: report.capacity_bytes,
+                    available: report.available_bytes,
+                })
+            };
+            of_it.filter_map(space).collect()
+        };
+        let replicas: Vec<Movable> = shared
+            .all()
+            .iter()
+            .filter(|replica| relocate::is_movable(replica) && !passed_over.contains(&replica.id))
+            .map(|replica| Movable {
+                container: replica.id,
+                volume: replica.volume,
+                bytes: replica.totals.lock().counts.used,
+            })
+            .collect();
+        let threshold = shared.options.balancer_threshold;
+        let planned = Media::ALL.into_iter().find_map(|media| plan(&spaces(media), &replicas, threshold));
+        let Some((container, target)) = planned else {
+            passed_over.clear();
+            return false;
+        };
+        let target = shared.volumes().find(|volume| volume.number == target);
+        let mut pace = |bytes| pace.rest(shared, bytes);
+        let found = shared.get(container).zip(target);
+        let is_copied = found.is_some_and(|(replica, target)| relocate::begin(shared, &replica, target, &mut pace));
+        if !is_copied {
+            passed_over.insert(container);
+        }
+        is_copied
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn movable(container: u64, volume: usize, bytes: u64) -> Movable {
+        Movable { container: ContainerId::new(container).unwrap(), volume, bytes }
+    }
+
+    #[test]
+    fn the_largest_replica_that_evens_the_disks_goes_to_the_emptiest() {
+        let space = |volume, available| Space { volume, capacity: 1000, available };
+        let volumes = [space(0, 100), space(1, 900), space(3, 800)];
+        let replicas = [movable(1, 0, 50), movable(2, 0, 400), movable(3, 0, 500), movable(4, 1, 90), movable(5, 0, 0)];
+        let check = |volumes: &[Space], replicas: &[Movable], expected: Option<(u64, usize)>| {
+            let planned = plan(volumes, replicas, 0.1).map(|(container, target)| (container.get(), target));
+            assert_eq!(planned, expected, "{volumes:?} {replicas:?}");
+        };
+        check(&volumes, &replicas, Some((2, 1)));
+        check(&volumes, &replicas[..1], Some((1, 1)));
+        check(&volumes, &replicas[2..], None);
+        check(&[space(0, 500), space(1, 690)], &replicas, None);
+        check(&[space(0, 500), space(1, 710)], &replicas, Some((1, 1)));
+        check(&volumes[..1], &replicas, None);
+        check(&[], &replicas, None);
+    }
+
+    proptest! {
+        /// Moves end, and leave no disk off by more than the threshold and the smallest replica.
+        #[test]
+        fn disks_become_even(sizes in proptest::collection::vec((0..4_usize, 1..50_u64), 1..60), capacities in proptest::collection::vec(1..4_u64, 4)) {
+            let mut replicas: Vec<Movable> =
+                sizes.iter().zip(1..).map(|((volume, bytes), id)| movable(id, *volume, *bytes)).collect();
+            let spaces = |replicas: &[Movable]| {
+                let used = |volume| replicas.iter().filter(|replica| replica.volume == volume).map(|replica| replica.bytes).sum::<u64>();
+                let space = |(volume, size): (usize, &u64)| Space { volume, capacity: size * 3000, available: size * 3000 - used(volume) };
+                capacities.iter().enumerate().map(space).collect::<Vec<_>>()
+            };
+            for _ in 0..10 * sizes.len() {
+                let Some((container, target)) = plan(&spaces(&replicas), &replicas, 0.01) else { break };
+                replicas.iter_mut().find(|replica| replica.container == container).unwrap().volume = target;
+            }
+            let spaces = spaces(&replicas);
+            prop_assert_eq!(plan(&spaces, &replicas, 0.01), None, "it ends");
+            let fullness: Vec<f64> = spaces.iter().map(|space| space.fullness(0)).collect();
+            let off = fullness.iter().copied().fold(0.0, f64::max) - fullness.iter().copied().fold(1.0, f64::min);
+            prop_assert!(off <= 0.02 + 2.0 * 50.0 / 3000.0, "{fullness:?}");
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! The store's background threads: maintenance with compaction, the scanner, the disk balancer and the watchdog.
+
+pub(crate) mod balancer;
+mod compaction;
+pub(crate) mod maintenance;
+mod pace;
+pub(crate) mod scanner;
+pub(crate) mod watchdog;

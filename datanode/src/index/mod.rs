@@ -1,0 +1,338 @@
+//! Reading the index of one volume: which blocks there are and where they lie.
+//!
+//! It is derived from the segments and has no write-ahead log of its own: [`edit`] writes rows together with how far
+//! each segment is covered, and recovery applies the rest again. So it may be lost, and is then made anew.
+
+mod corruption;
+pub(crate) mod edit;
+
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use ozone_common::id::{BlockId, ContainerId};
+use ozone_common::{Error, ErrorCode};
+use ozone_kvstore::{Batch, Direction, Read, Rows, Store, Table};
+use parking_lot::Mutex;
+
+use self::corruption::NotingStore;
+use self::edit::Edit;
+use crate::format::row::{
+    BLOCKS, BlockRow, COUNTS, CountsRow, HOLES, PIECES, PieceRow, SEGMENTS, SegmentRow, TOMBSTONES, UNFINISHED,
+    block_key, block_of, block_span, container_key, container_span, hole_of, piece_key, piece_offset, segment_key,
+};
+use crate::store::LocalRange;
+use crate::volume::is_full;
+
+/// Between two looks whether an index without space has some again.
+const SPACE_PAUSE: Duration = Duration::from_millis(100);
+
+/// A chunk and where in the block it begins.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Piece {
+    pub offset: u32,
+    pub row: PieceRow,
+}
+
+impl Piece {
+    pub(crate) fn end(&self) -> u64 {
+        u64::from(self.offset) + u64::from(self.row.length)
+    }
+}
+
+/// Pages to give back.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Hole {
+    pub container: ContainerId,
+    pub segment: u32,
+    pub start: u64,
+    pub length: u64,
+}
+
+/// The index of a volume.
+pub(crate) struct Index {
+    store: NotingStore,
+    /// Whoever changes rows holds it from reading them to writing them.
+    apply: Mutex<()>,
+    /// Whether its volume has been opened; until then nobody makes room for a change that waits.
+    serves: AtomicBool,
+    /// Whether a change waits for space.
+    waits: AtomicBool,
+    /// The store stops: nobody waits any more.
+    stopping: AtomicBool,
+}
+
+impl Index {
+    pub(crate) fn new(store: Arc<dyn Store>) -> Self {
+        let store = NotingStore { store, rot: Arc::default() };
+        let (serves, waits, stopping) = Default::default();
+        Self { store, apply: Mutex::new(()), serves, waits, stopping }
+    }
+
+    /// The tables beneath.
+    pub(crate) fn store(&self) -> &dyn Store {
+        &self.store
+    }
+
+    /// Whether something of it was found damaged: it has to be made anew.
+    pub(crate) fn is_rotten(&self) -> bool {
+        self.store.rot.is_found()
+    }
+
+    fn unreadable(&self, table: Table, key: &[u8]) -> Error {
+        self.store.rot.note();
+        Error::new(
+            ErrorCode::VolumeFailed,
+            format!("the block index has an unreadable row in table `{}`: key {key:02x?}", table.0),
+        )
+    }
+
+    fn block_row(&self, (key, value): &(Bytes, Bytes)) -> Result<(BlockId, BlockRow), Error> {
+        block_of(key).zip(BlockRow::decode(value)).ok_or_else(|| self.unreadable(BLOCKS, key))
+    }
+
+    fn piece_row(&self, (key, value): &(Bytes, Bytes)) -> Result<Piece, Error> {
+        let (offset, row) =
+            piece_offset(key).zip(PieceRow::decode(value)).ok_or_else(|| self.unreadable(PIECES, key))?;
+        Ok(Piece { offset, row })
+    }
+
+    fn tombstone_row(&self, (key, value): &(Bytes, Bytes)) -> Result<(BlockId, u32), Error> {
+        let count = value[..].try_into().ok().map(u32::from_le_bytes);
+        block_of(key).zip(count).ok_or_else(|| self.unreadable(TOMBSTONES, key))
+    }
+
+    /// Begins a change; others wait until it is committed or dropped.
+    pub(crate) fn edit(&self) -> Edit<'_> {
+        Edit::new(self, self.apply.lock())
+    }
+
+    /// Looks at something that changes with the rows; `None` while a change is under way, of which either may lack a part.
+    pub(crate) fn settled<T>(&self, look: impl FnOnce() -> T) -> Option<T> {
+        self.apply.try_lock().map(|_turn| look())
+    }
+
+    /// Writes rows of records that are in segments already, so that it must be done: where a flush met a full disk, RocksDB takes no more rows until it found
+    /// that there is space again. It is waited for that, however long it takes: meanwhile blocks are read.
+    ///
+    /// # Errors
+    /// `VolumeFailed`, also where the store stops before there is space; `DiskFull` before [`Index::serve`].
+    pub(crate) fn write(&self, batch: &Batch) -> Result<(), Error> {
+        loop {
+            let written = self.store.write(batch).map_err(failed);
+            let is_full = written.as_ref().is_err_and(|error| error.code == ErrorCode::DiskFull);
+            if !self.serves.load(Ordering::Relaxed) {
+                return written;
+            }
+            if is_full && self.stopping.load(Ordering::Relaxed) {
+                let text = "the disk was full until the end; the next start reads from the segments what the block index could not take";
+                return Err(Error::new(ErrorCode::VolumeFailed, text));
+            }
+            if self.waits.swap(is_full, Ordering::Relaxed) != is_full {
+                match is_full {
+                    true => tracing::warn!("the disk is full: changes wait until the block index can take them"),
+                    false => tracing::info!("the block index takes changes again"),
+                }
+            }
+            if !is_full {
+                return written;
+            }
+            std::thread::sleep(SPACE_PAUSE);
+        }
+    }
+
+    /// Whether a change waits for space: then the disk does not hang.
+    pub(crate) fn waits_for_space(&self) -> bool {
+        self.waits.load(Ordering::Relaxed)
+    }
+
+    /// Changes wait for space from now on.
+    pub(crate) fn serve(&self) {
+        self.serves.store(true, Ordering::Relaxed);
+    }
+
+    /// Nobody waits for space any more.
+    pub(crate) fn stop(&self) {
+        self.stopping.store(true, Ordering::Relaxed);
+    }
+
+    fn get<T>(&self, table: Table, key: &[u8], decode: impl Fn(&[u8]) -> Option<T>) -> Result<Option<T>, Error> {
+        let Some(value) = self.store.get(table, key).map_err(failed)? else { return Ok(None) };
+        decode(&value).map(Some).ok_or_else(|| self.unreadable(table, key))
+    }
+
+    fn scan<'a>(&self, view: &'a dyn Read, table: Table, start: &[u8], end: &[u8]) -> Result<Rows<'a>, Error> {
+        view.scan(table, Bound::Included(start), Bound::Excluded(end), Direction::Forward).map_err(failed)
+    }
+
+    /// A block's row.
+    pub(crate) fn block(&self, block: BlockId) -> Result<Option<BlockRow>, Error> {
+        self.get(BLOCKS, &block_key(block), BlockRow::decode)
+    }
+
+    /// Rows of `count` blocks from `first` on.
+    pub(crate) fn blocks(&self, first: BlockId, count: u32) -> Result<Vec<(BlockId, BlockRow)>, Error> {
+        // A scan costs as much as a few lookups.
+        if count <= 4 {
+            let ids = (0..u64::from(count)).filter_map(|i| BlockId::new(first.get() + i));
+            return ids.filter_map(|id| Some(self.block(id).transpose()?.map(|row| (id, row)))).collect();
+        }
+        let (start, end) = block_span(first, count);
+        self.scan(&self.store, BLOCKS, &start, &end)?.map(|row| self.block_row(&row.map_err(failed)?)).collect()
+    }
+
+    /// At most `limit` final blocks of a container from local number `first` on, in order.
+    pub(crate) fn final_blocks(
+        &self,
+        container: ContainerId,
+        first: u32,
+        limit: usize,
+    ) -> Result<Vec<(BlockId, BlockRow)>, Error> {
+        let (start, end) = container_span(container);
+        let start = container.block(first).map_or_else(|| start.to_vec(), |block| block_key(block).to_vec());
+        let rows = self.scan(&self.store, BLOCKS, &start, &end)?.map(|row| self.block_row(&row.map_err(failed)?));
+        rows.filter(|row| row.as_ref().map_or(true, |(_, row)| row.is_final)).take(limit).collect()
+    }
+
+    /// Calls `visit` with each block of a container in `view`.
+    pub(crate) fn visit_blocks(
+        &self,
+        view: &dyn Read,
+        container: ContainerId,
+        mut visit: impl FnMut(BlockId, BlockRow) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let (start, end) = container_span(container);
+        for row in self.scan(view, BLOCKS, &start, &end)? {
+            let (block, row) = self.block_row(&row.map_err(failed)?)?;
+            visit(block, row)?;
+        }
+        Ok(())
+    }
+
+    /// The chunks of a block, in order.
+    pub(crate) fn pieces(&self, block: BlockId) -> Result<Vec<Piece>, Error> {
+        let (first, end) = block_span(block, 1);
+        self.scan(&self.store, PIECES, &first, &end)?.map(|row| self.piece_row(&row.map_err(failed)?)).collect()
+    }
+
+    /// The chunks that hold the bytes `from..=last` of a block, last first. No others are looked at: a block has hundreds.
+    pub(crate) fn pieces_back(&self, block: BlockId, from: u64, last: u64) -> Result<Vec<Piece>, Error> {
+        let (first, _) = block_span(block, 1);
+        let last = piece_key(block, u32::try_from(last).unwrap_or(u32::MAX));
+        let rows = self.store.scan(PIECES, Bound::Included(&first), Bound::Included(&last), Direction::Reverse);
+        let mut pieces = Vec::new();
+        for row in rows.map_err(failed)? {
+            let piece = self.piece_row(&row.map_err(failed)?)?;
+            let is_first = u64::from(piece.offset) <= from;
+            pieces.push(piece);
+            if is_first {
+                break;
+            }
+        }
+        Ok(pieces)
+    }
+
+    /// The chunk that holds byte `at` of a block.
+    pub(crate) fn piece_at(&self, block: BlockId, at: u64) -> Result<Option<Piece>, Error> {
+        Ok(self.pieces_back(block, at, at)?.pop())
+    }
+
+    /// Whether a block was deleted.
+    pub(crate) fn is_deleted(&self, block: BlockId) -> Result<bool, Error> {
+        Ok(!self.tombstones(block, 1)?.is_empty())
+    }
+
+    /// Deleted ranges that overlap `count` blocks from `first` on, in order, each as first block and count.
+    pub(crate) fn tombstones(&self, first: BlockId, count: u32) -> Result<Vec<(BlockId, u32)>, Error> {
+        let (span, _) = container_span(first.container());
+        let (_, end) = block_span(first, count);
+        let rows = self
+            .store
+            .scan(TOMBSTONES, Bound::Included(&span), Bound::Excluded(&end), Direction::Reverse)
+            .map_err(failed)?;
+        let mut found = Vec::new();
+        for row in rows {
+            let (id, length) = self.tombstone_row(&row.map_err(failed)?)?;
+            if id.get() + u64::from(length) <= first.get() {
+                break;
+            }
+            found.push((id, length));
+        }
+        found.reverse();
+        Ok(found)
+    }
+
+    /// Calls `visit` with each deleted range of a container in `view`.
+    pub(crate) fn visit_tombstones(
+        &self,
+        view: &dyn Read,
+        container: ContainerId,
+        mut visit: impl FnMut(BlockId, u32),
+    ) -> Result<(), Error> {
+        let (start, end) = container_span(container);
+        for row in self.scan(view, TOMBSTONES, &start, &end)? {
+            let (first, count) = self.tombstone_row(&row.map_err(failed)?)?;
+            visit(first, count);
+        }
+        Ok(())
+    }
+
+    /// All deleted ranges of a container.
+    pub(crate) fn deleted(&self, container: ContainerId) -> Result<Vec<LocalRange>, Error> {
+        let mut deleted = Vec::new();
+        let visit = |first: BlockId, count| deleted.push(LocalRange { first: first.local(), count });
+        self.visit_tombstones(&self.store, container, visit)?;
+        Ok(deleted)
+    }
+
+    /// Blocks of a container that are neither finished nor sealed.
+    pub(crate) fn unfinished(&self, container: ContainerId) -> Result<Vec<BlockId>, Error> {
+        let (start, end) = container_span(container);
+        self.scan(&self.store, UNFINISHED, &start, &end)?
+            .map(|row| {
+                let (key, _) = row.map_err(failed)?;
+                block_of(&key).ok_or_else(|| self.unreadable(UNFINISHED, &key))
+            })
+            .collect()
+    }
+
+    /// Segments of a container.
+    pub(crate) fn segments(&self, container: ContainerId) -> Result<Vec<(u32, SegmentRow)>, Error> {
+        let end = container_key(container).iter().copied().chain([0xff; 5]).collect::<Vec<u8>>();
+        self.scan(&self.store, SEGMENTS, &segment_key(container, 0), &end)?
+            .map(|row| {
+                let (key, value) = row.map_err(failed)?;
+                let number = key.get(8..12).and_then(|n| n.try_into().ok()).map(u32::from_be_bytes);
+                number.zip(SegmentRow::decode(&value)).ok_or_else(|| self.unreadable(SEGMENTS, &key))
+            })
+            .collect()
+    }
+
+    /// Totals of a container.
+    pub(crate) fn counts(&self, container: ContainerId) -> Result<Option<CountsRow>, Error> {
+        self.get(COUNTS, &container_key(container), CountsRow::decode)
+    }
+
+    /// Pages to give back, `limit` at most, of other containers than `held`.
+    pub(crate) fn holes(&self, held: Option<ContainerId>, limit: usize) -> Result<Vec<Hole>, Error> {
+        let rows = self.store.scan(HOLES, Bound::Unbounded, Bound::Unbounded, Direction::Forward).map_err(failed)?;
+        let holes = rows.map(|row| {
+            let (key, value) = row.map_err(failed)?;
+            let length = value[..].try_into().ok().map(u64::from_le_bytes);
+            let (container, segment, start) = hole_of(&key).ok_or_else(|| self.unreadable(HOLES, &key))?;
+            let length = length.ok_or_else(|| self.unreadable(HOLES, &key))?;
+            Ok(Hole { container, segment, start, length })
+        });
+        let is_held = |hole: &Result<Hole, Error>| hole.as_ref().is_ok_and(|hole| Some(hole.container) == held);
+        holes.filter(|hole| !is_held(hole)).take(limit).collect()
+    }
+}
+
+/// The store beneath failed; what that means for the volume is decided where it is met.
+pub(crate) fn failed(error: ozone_kvstore::Error) -> Error {
+    let is_full = matches!(&error, ozone_kvstore::Error::Io { source, .. } if is_full(source));
+    let code = if is_full { ErrorCode::DiskFull } else { ErrorCode::VolumeFailed };
+    Error::new(code, format!("the block index failed: {error}"))
+}

@@ -1,0 +1,324 @@
+//! One replica: from its files to its state in memory, with the index brought up to them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use ozone_common::Error;
+use ozone_common::env::DiskFile;
+use ozone_common::id::{BlockId, ContainerId};
+use ozone_kvstore::Batch;
+
+use crate::format::manifest::Manifest;
+use crate::format::record::{Header, Kind, SEGMENT_HEAD_BYTES};
+use crate::format::row::{CountsRow, SegmentRow, container_rows, id_hash};
+use crate::index::failed;
+use crate::replica::close::make_digest;
+use crate::replica::segment_writer::write_end;
+use crate::replica_state::{Damage, Phase, Replica, Segment};
+use crate::segment::scan::{Expected, Scan, is_ended, scan};
+use crate::volume::DiskVolume;
+
+/// Changes written to the index at a time.
+const STEP: usize = 4096;
+
+/// Removes all rows of a container.
+pub(crate) fn forget_rows(volume: &DiskVolume, id: ContainerId) -> Result<(), Error> {
+    let mut batch = Batch::new();
+    for (table, start, end) in container_rows(id) {
+        batch.delete_range(table, start, end);
+    }
+    volume.index.store().write(&batch).map_err(failed)
+}
+
+/// Opens a replica whose segments are `files` (number, and whether of the bulk lane).
+pub(super) fn open_replica(
+    volume: &DiskVolume,
+    id: ContainerId,
+    dir: PathBuf,
+    manifest: Manifest,
+    files: BTreeMap<u32, bool>,
+    now_ms: u64,
+) -> Result<Arc<Replica>, Error> {
+    let replica = Arc::new(Replica::new(id, volume.number, dir, manifest.epoch, manifest.members()));
+    let mut recovery =
+        Recovery { volume, replica: &replica, manifest, files, damage: Vec::new(), ends: Ends::default() };
+    if !recovery.run()? {
+        tracing::warn!(container = %id, "the index was ahead of the segments; the replica's rows are made anew");
+        forget_rows(volume, id)?;
+        (recovery.damage, recovery.ends) = (Vec::new(), Ends::default());
+        if !recovery.run()? {
+            return Err(volume.error(format_args!("container {id}: its segments change while they are read")));
+        }
+    }
+    recovery.check_missing()?;
+    let manifest = recovery.manifest;
+    let unhealthy = manifest.damage();
+    {
+        let mut state = replica.state.lock();
+        state.made = true;
+        state.since_ms = now_ms;
+        let told = unhealthy.is_some();
+        state.phase = if manifest.closed.is_some() { Phase::Closed } else { Phase::Closing { told } };
+        state.unhealthy = unhealthy;
+    }
+    if manifest.closed.is_some() && replica.totals.lock().counts.digest.is_none() {
+        make_digest(volume, &replica)?;
+    }
+    Ok(replica)
+}
+
+/// Reads the totals of a replica, and computes the fields that a row in the short form lacks.
+fn counts(volume: &DiskVolume, id: ContainerId) -> Result<CountsRow, Error> {
+    let index = &volume.index;
+    let mut counts = index.counts(id)?.unwrap_or_default();
+    if std::mem::take(&mut counts.needs_recount) {
+        index.visit_tombstones(index.store(), id, |_, count| counts.deleted += u64::from(count))?;
+        index.visit_blocks(index.store(), id, |block, row| {
+            if row.is_final {
+                counts.ids = counts.ids.wrapping_add(id_hash(block));
+            }
+            Ok(())
+        })?;
+    }
+    Ok(counts)
+}
+
+/// Records that end or drop blocks, applied once all data is.
+#[derive(Default)]
+pub(super) struct Ends {
+    ends: Vec<Header>,
+    discards: Vec<Header>,
+    tombstones: Vec<Header>,
+}
+
+impl Ends {
+    pub(super) fn add(&mut self, header: Header) {
+        match header.kind {
+            Kind::Finish | Kind::Seal | Kind::Promise => self.ends.push(header),
+            Kind::Discard => self.discards.push(header),
+            Kind::Tombstone => self.tombstones.push(header),
+            Kind::Put | Kind::Chunk | Kind::End | Kind::Fill => {}
+        }
+    }
+
+    /// Blocks dropped by these.
+    fn dead(&self) -> Dead {
+        let range = |header: &Header| (header.block.get(), header.block.get() + u64::from(header.length));
+        Dead {
+            discarded: self.discards.iter().map(|header| header.block).collect(),
+            ranges: self.tombstones.iter().map(range).collect(),
+        }
+    }
+
+    pub(super) fn in_order(&mut self) -> impl Iterator<Item = Header> {
+        // Stable: of one epoch, in the order written.
+        self.ends.sort_by_key(|header| header.epoch);
+        let Self { ends, discards, tombstones } = std::mem::take(self);
+        ends.into_iter().chain(discards).chain(tombstones)
+    }
+}
+
+struct Dead {
+    discarded: BTreeSet<BlockId>,
+    ranges: Vec<(u64, u64)>,
+}
+
+impl Dead {
+    fn contains(&self, block: BlockId) -> bool {
+        let id = block.get();
+        self.discarded.contains(&block) || self.ranges.iter().any(|(start, end)| (*start..*end).contains(&id))
+    }
+}
+
+struct Recovery<'a> {
+    volume: &'a DiskVolume,
+    replica: &'a Arc<Replica>,
+    /// As it is on disk.
+    manifest: Manifest,
+    /// Those that are there.
+    files: BTreeMap<u32, bool>,
+    damage: Vec<String>,
+    ends: Ends,
+}
+
+/// A file that cannot be read takes the volume out; both kinds of errors end up as that.
+struct Stop(Error);
+
+impl From<std::io::Error> for Stop {
+    fn from(error: std::io::Error) -> Self {
+        Self(Error::new(ozone_common::ErrorCode::VolumeFailed, format!("scan a segment: {error}")))
+    }
+}
+
+impl Recovery<'_> {
+    /// False where the index covers more than there is.
+    fn run(&mut self) -> Result<bool, Error> {
+        let index = &self.volume.index;
+        let id = self.replica.id;
+        let rows: BTreeMap<u32, SegmentRow> = index.segments(id)?.into_iter().collect();
+        let counts = counts(self.volume, id)?;
+        {
+            let mut totals = self.replica.totals.lock();
+            totals.counts = counts;
+            totals.segments.clear();
+            for number in self.files.keys().chain(rows.keys()) {
+                let paged = self.files.get(number).copied().unwrap_or(false);
+                let row = rows.get(number).copied().unwrap_or_default();
+                totals.segments.insert(*number, Segment { paged, active: false, row });
+                totals.next_segment = totals.next_segment.max(number + 1);
+            }
+        }
+        let mut covered = Vec::new();
+        // Tombstones lie in the small lane's segments, and tell which pages of the bulk lane's may be gone.
+        for paged in [false, true] {
+            let of_lane = self.files.iter().filter(|(_, lane)| **lane == paged);
+            for number in of_lane.map(|(number, _)| *number).collect::<Vec<_>>() {
+                let row = rows.get(&number).copied().unwrap_or_default();
+                match self.segment(number, paged, row)? {
+                    Some(end) => covered.push((number, end)),
+                    None => return Ok(false),
+                }
+            }
+        }
+        let ends: Vec<Header> = self.ends.in_order().collect();
+        self.apply(ends)?;
+        self.quarantine()?;
+        let mut edit = index.edit();
+        for (number, end) in covered {
+            edit.cover(self.replica, number, end, end);
+        }
+        edit.commit()?;
+        Ok(true)
+    }
+
+    /// Writes down the damage found so far, unless as bad is known.
+    ///
+    /// ORDER: before the index passes over what is damaged or missing, or a start that is begun anew would find a sound replica.
+    fn quarantine(&mut self) -> Result<(), Error> {
+        let is_news = self.manifest.damage().is_none_or(|known| known.lists_all);
+        let Some(first) = self.damage.first().filter(|_| is_news) else { return Ok(()) };
+        for what in &self.damage {
+            tracing::error!(container = %self.replica.id, volume = %self.volume.path.display(), what, "a replica is damaged and quarantined");
+        }
+        let Damage { why, lists_all } = Damage::of_index(first.clone());
+        (self.manifest.unhealthy, self.manifest.lists_all) = (why, lists_all);
+        let saved = self.manifest.save(&*self.volume.disk, &self.replica.dir);
+        saved.map_err(|error| self.volume.write_error("quarantine a replica", &error))
+    }
+
+    /// Scans one segment, makes it durable and applies its data. Where it ends; `None` where the index covers more.
+    fn segment(&mut self, number: u32, paged: bool, row: SegmentRow) -> Result<Option<u64>, Error> {
+        let (volume, replica) = (self.volume, self.replica);
+        let io = |attempted: &str, error: std::io::Error| volume.write_error(attempted, &error);
+        let path = replica.segment_path(number, paged);
+        let file = volume.disk.open(&path, false).map_err(|error| io("open a segment", error))?;
+        let expected = Expected { container: replica.id, segment: number, paged };
+        let dead = self.ends.dead();
+        let is_dead = |block| Ok(dead.contains(block) || volume.index.is_deleted(block).map_err(Stop)?);
+        let found = scan(&*file, expected, row.synced, is_dead).map_err(|Stop(error)| {
+            volume.error(format_args!("segment {number} of container {}: {error}", replica.id))
+        })?;
+        if found.is_unreadable {
+            // As it is, and the rest of the disk with it.
+            self.damage.extend(found.damage);
+            volume.took(file.allocated().map_err(|error| io("size of a segment", error))?);
+            self.take(found.records)?;
+            return Ok(Some(found.valid_end.max(row.applied)));
+        }
+        if found.valid_end < row.applied {
+            if row.synced < row.applied {
+                return Ok(None);
+            }
+            self.damage.push(format!("segment {number} ends at {}, {} bytes were durable", found.length, row.applied));
+        }
+        let nothing = found.records.iter().all(|header| header.kind == Kind::Fill) && row == SegmentRow::default();
+        if nothing && found.damage.is_empty() {
+            // A crash while it was made.
+            volume.disk.remove_file(&path).map_err(|error| io("remove an empty segment", error))?;
+            replica.totals.lock().segments.remove(&number);
+            self.files.remove(&number);
+            return Ok(Some(0));
+        }
+        let end = self.end(&*file, expected, &found, row)?;
+        volume.took(file.allocated().map_err(|error| io("size of a segment", error))?);
+        self.damage.extend(found.damage);
+        if !found.records.is_empty() {
+            tracing::info!(container = %replica.id, segment = number, records = found.records.len(), from = row.synced, end, "records of a segment are applied to the index");
+        }
+        self.take(found.records)?;
+        Ok(Some(end))
+    }
+
+    /// Applies data at once, and keeps the rest for when all data is.
+    fn take(&mut self, records: Vec<Header>) -> Result<(), Error> {
+        let (data, ends): (Vec<_>, Vec<_>) = records.into_iter().partition(|header| header.kind.has_payload());
+        ends.into_iter().for_each(|header| self.ends.add(header));
+        self.apply(data)
+    }
+
+    /// Cuts the torn tail off, makes the rest durable, and ends it.
+    fn end(&self, file: &dyn DiskFile, expected: Expected, found: &Scan, row: SegmentRow) -> Result<u64, Error> {
+        let volume = self.volume;
+        // One that failed is never taken for a full disk and tried again: the next would succeed without the pages that this one dropped.
+        let sync = || file.sync_data().map_err(std::io::Error::other);
+        let make = || -> std::io::Result<u64> {
+            let covered = found.records.is_empty() && found.valid_end == row.applied && found.length == row.applied;
+            if found.ended {
+                // It may have been written just before a kill, and the index is about to say that it is durable.
+                sync()?;
+                return Ok(found.valid_end);
+            }
+            if covered && is_ended(file, expected, found.length)? {
+                return Ok(found.valid_end);
+            }
+            let end = found.valid_end.max(SEGMENT_HEAD_BYTES);
+            if found.length > end {
+                tracing::warn!(container = %expected.container, segment = expected.segment, bytes = found.length - end, "a torn tail is cut off");
+                file.set_len(end)?;
+            }
+            sync()?;
+            write_end(file, expected.container, expected.segment, end)
+        };
+        let end = make().map_err(|error| volume.write_error(&format!("end segment {}", expected.segment), &error))?;
+        // Names of segments that a crash left unsynced.
+        let dir = volume.disk.sync_dir(&self.replica.dir);
+        dir.map_err(|error| volume.write_error("sync a replica's folder", &error))?;
+        Ok(end)
+    }
+
+    fn apply(&self, records: Vec<Header>) -> Result<(), Error> {
+        let mut edit = self.volume.index.edit();
+        for header in records {
+            if edit.len() >= STEP {
+                edit.commit()?;
+                edit = self.volume.index.edit();
+            }
+            edit.replay(self.replica, &header)?;
+        }
+        edit.commit()
+    }
+
+    /// Segments that should be there: of the index where they matter, of the manifest in any case.
+    fn check_missing(&mut self) -> Result<(), Error> {
+        let segments = self.replica.totals.lock().segments.clone();
+        let missing: Vec<_> = segments.iter().filter(|(number, _)| !self.files.contains_key(number)).collect();
+        for (number, _) in missing.iter().filter(|(_, segment)| segment.row.live > 0) {
+            self.damage.push(format!("segment {number} is missing"));
+        }
+        for closed in self.manifest.closed.iter().flat_map(|closed| &closed.segments) {
+            match segments.get(&closed.number) {
+                Some(segment) if segment.row.applied >= closed.length => {}
+                Some(segment) => self.damage.push(format!(
+                    "segment {} ends at {}, {} bytes were there at the close",
+                    closed.number, segment.row.applied, closed.length
+                )),
+                None => self.damage.push(format!("segment {} of the close is missing", closed.number)),
+            }
+        }
+        self.quarantine()?;
+        let mut edit = self.volume.index.edit();
+        missing.into_iter().for_each(|(number, _)| edit.remove_segment(self.replica, *number));
+        edit.commit()
+    }
+}

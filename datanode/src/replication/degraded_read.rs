@@ -1,0 +1,181 @@
+//! Small blocks for readers while the datanode that has them does not answer: computed by one that has parity, out of what is left of their group.
+//!
+//! Readers could not do that themselves: they would see blocks of others.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ozone_common::checksum::{combine_windows, windows};
+use ozone_common::env::Env;
+use ozone_common::id::{BlockId, ContainerId};
+use ozone_common::limits::BYTES_PER_CHECKSUM;
+use ozone_common::peer::{ClusterSecret, PeerRole};
+use ozone_common::replication::{Redundancy, Replication};
+use ozone_common::{Error, ErrorCode, Result};
+use ozone_ec::{Group, Scheme};
+use ozone_proto::common::v1::NodeAddress;
+use ozone_proto::datanode::v1::ReadBlock;
+use ozone_proto::scm::v1::{GetContainers, ScmRequest, ScmResponse, scm_request, scm_response};
+use ozone_rpc::session::{CallOptions, Identity, SessionClient, SessionOptions};
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use super::Copier;
+use super::groups::of_parity;
+use super::reconstruct_packed::Members;
+use super::source::Source;
+use crate::store::StoredBlock;
+
+/// LIMIT: blocks computed at a time.
+const READS_MAX: usize = 32;
+/// LIMIT: groups whose trailers are remembered, and containers whose members are.
+const GROUPS_MAX: usize = 64;
+const CONTAINERS_MAX: usize = 1024;
+/// For the SCM to say who the members are; for how long that is good.
+const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+const MEMBERS_GOOD_FOR: Duration = Duration::from_secs(10);
+/// Where they cannot be read from, they are asked for again after so long: others may have taken their places.
+const MEMBERS_DOUBTED_AFTER: Duration = Duration::from_secs(1);
+
+/// A container's members, by place, and how it is coded.
+type Known = (Scheme, Vec<NodeAddress>);
+
+/// See the module.
+pub(crate) struct Decoder {
+    copier: Arc<Copier>,
+    /// None where no SCM is set.
+    scm: Option<SessionClient>,
+    members: Mutex<HashMap<ContainerId, (Instant, Arc<Known>)>>,
+    groups: Mutex<VecDeque<(BlockId, Arc<Group>)>>,
+    places: Semaphore,
+}
+
+impl Decoder {
+    /// Asks the SCM at `addresses` where others are.
+    ///
+    /// # Errors
+    /// A malformed address.
+    pub fn new(copier: Arc<Copier>, addresses: Vec<String>, secret: ClusterSecret, env: Env) -> Result<Self> {
+        let identity = Identity::Role(PeerRole::Datanode, secret);
+        let connect =
+            || SessionClient::connect("scm.Sessions", addresses.clone(), identity, env, SessionOptions::default());
+        let scm = if addresses.is_empty() { None } else { Some(connect()?) };
+        let (members, groups) = Default::default();
+        Ok(Self { copier, scm, members, groups, places: Semaphore::new(READS_MAX) })
+    }
+
+    /// The part of a block that was asked for, in whole checksum windows, and where it begins. Its token was checked.
+    ///
+    /// # Errors
+    /// `BlockNotFound` where its parity is not here, or it is another than the reader means; those of the members that are left.
+    pub async fn read(&self, block: BlockId, read: &ReadBlock) -> Result<(u64, Bytes)> {
+        let _place = self.places.acquire().await.expect("nobody closes this semaphore");
+        let container = block.container();
+        let store = self.copier.store.clone();
+        let listing = tokio::task::spawn_blocking(move || store.list_blocks(container, block.local(), 1));
+        let page = listing.await.map_err(|error| Error::internal(format!("list blocks: {error}")))??;
+        let parity = page.blocks.first().ok_or_else(|| missing(block))?;
+        let known = self.members_of(container, MEMBERS_GOOD_FOR).await?;
+        let outcome = self.compute(block, &known, parity, read).await;
+        if outcome.is_ok() {
+            return outcome;
+        }
+        match self.members_of(container, MEMBERS_DOUBTED_AFTER).await {
+            Ok(now) if now != known => self.compute(block, &now, parity, read).await,
+            _ => outcome,
+        }
+    }
+
+    async fn compute(
+        &self,
+        block: BlockId,
+        known: &Known,
+        parity: &StoredBlock,
+        read: &ReadBlock,
+    ) -> Result<(u64, Bytes)> {
+        let (scheme, members) = known;
+        let container = block.container();
+        let group = self.group(parity, members).await?;
+        let is_meant = |length: u32, epoch: u32| u64::from(length) == read.block_length && epoch >= read.epoch;
+        let found = group.find(block.local()).filter(|(_, member)| is_meant(member.length, member.epoch));
+        let (at, member) = found.ok_or_else(|| missing(block))?;
+        let window = BYTES_PER_CHECKSUM as u64;
+        let end = read.offset.checked_add(read.length).filter(|end| read.length > 0 && *end <= read.block_length);
+        let end = end.ok_or_else(|| Error::invalid(format!("block {block}: bytes that it does not have")))?;
+        let from = read.offset / window * window;
+        let to = end.next_multiple_of(window).min(member.length.into());
+        let sources = members.iter().enumerate().map(|(shard, address)| Ok((shard, self.source(container, address)?)));
+        let others = Members::new(container, *scheme, sources.collect::<Result<_>>()?);
+        let column = scheme.code().column(block.local());
+        // All of it, since only that has a checksum which tells whether the others fit together.
+        let whole = others.compute(&group, column, at..at + member.length).await?;
+        if combine_windows(&windows(&whole), whole.len() as u64) != member.crc32c {
+            let text = format!("block {block}: what was computed is not what was lost");
+            return Err(Error::new(ErrorCode::Corrupt, text));
+        }
+        let bytes = whole.slice(from as usize..to as usize);
+        metrics::counter!("ozone_datanode_decoded_reads_total").increment(1);
+        Ok((from, bytes))
+    }
+
+    /// What a node has of a container, for a client that waits.
+    fn source(&self, container: ContainerId, address: &NodeAddress) -> Result<Source<'_>> {
+        Ok(Source { background: false, ..self.copier.source(container, address)? })
+    }
+
+    async fn group(&self, parity: &StoredBlock, members: &[NodeAddress]) -> Result<Arc<Group>> {
+        let known = self.groups.lock().iter().find(|(block, _)| *block == parity.block).map(|(_, group)| group.clone());
+        if let Some(group) = known {
+            return Ok(group);
+        }
+        let is_here = |address: &&NodeAddress| address.datanode[..] == self.copier.datanode.as_bytes()[..];
+        let here = members.iter().find(is_here);
+        let here = here.ok_or_else(|| Error::new(ErrorCode::BlockNotFound, "this datanode is no member any more"))?;
+        let source = self.source(parity.block.container(), here)?;
+        let group = Arc::new(of_parity(&source, parity).await?);
+        let mut groups = self.groups.lock();
+        groups.push_back((parity.block, group.clone()));
+        if groups.len() > GROUPS_MAX {
+            groups.pop_front();
+        }
+        Ok(group)
+    }
+
+    /// As they were at most `good_for` ago.
+    async fn members_of(&self, container: ContainerId, good_for: Duration) -> Result<Arc<Known>> {
+        let now = Instant::now();
+        if let Some((at, known)) = self.members.lock().get(&container)
+            && now.duration_since(*at) < good_for
+        {
+            return Ok(known.clone());
+        }
+        let scm = self.scm.as_ref().ok_or_else(|| Error::new(ErrorCode::Unavailable, "no SCM is set"))?;
+        let op = Some(scm_request::Op::GetContainers(GetContainers { containers: vec![container.get()] }));
+        let options = CallOptions { deadline: now + ASK_TIMEOUT, request_id: "decode".into(), user: None };
+        let answer = scm.call(ScmRequest { op }.encode_to_vec().into(), &options).await?;
+        let answer = ScmResponse::decode(answer).ok().and_then(|answer| answer.op);
+        let Some(scm_response::Op::Containers(list)) = answer else {
+            return Err(Error::internal("the SCM's answer to GetContainers is another's"));
+        };
+        let info = list.containers.into_iter().next().ok_or_else(|| Error::internal("the SCM named no container"))?;
+        let replication: Replication = info.replication.parse()?;
+        let Redundancy::EcPacked(scheme) = replication.redundancy else {
+            return Err(Error::invalid(format!("container {container} has no parity of small blocks")));
+        };
+        let known = Arc::new((scheme, info.members));
+        let mut members = self.members.lock();
+        if members.len() >= CONTAINERS_MAX {
+            members.clear();
+        }
+        members.insert(container, (now, known.clone()));
+        Ok(known)
+    }
+}
+
+fn missing(block: BlockId) -> Error {
+    Error::new(ErrorCode::BlockNotFound, format!("block {block}: its parity is not here"))
+}

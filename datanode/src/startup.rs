@@ -1,0 +1,186 @@
+//! The start of the store: all disk volumes are opened side by side, and those that fail or hang are left out.
+//!
+//! Opening a volume may end anywhere, as a crash may end it. So where it meets something that can be mended, a rotten index or a full disk, it is begun anew.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+use ozone_common::env::Env;
+use ozone_common::id::ContainerId;
+use ozone_common::reserve::{Reserve, SLICES};
+use ozone_common::{Error, ErrorCode};
+
+use crate::background::maintenance::Upkeep;
+use crate::recovery::open_replicas;
+use crate::replica::registry::{Shared, Slot};
+use crate::replica::relocate;
+use crate::replica::segment_writer::Lane;
+use crate::replica_state::Replica;
+use crate::store::{Options, Owner, VolumeConfig};
+use crate::volume::{Accesses, DiskVolume, OpenError, OpenIndex};
+
+/// Between two looks whether a disk that is being opened hangs.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+type Opened = Result<(DiskVolume, Vec<Arc<Replica>>), OpenError>;
+
+/// Opens volumes and replicas; gives what the threads will own.
+pub(crate) fn open_parts(
+    configs: &[VolumeConfig],
+    owner: &Owner,
+    options: Options,
+    env: &Env,
+    open_index: &Arc<OpenIndex>,
+) -> Result<(Arc<Shared>, Vec<Lane>, Vec<Upkeep>), Error> {
+    let mut slots = Vec::new();
+    let mut replicas: BTreeMap<ContainerId, Arc<Replica>> = BTreeMap::new();
+    // A crash while one moved to another volume leaves two, and so does a disk that had failed and comes back.
+    let mut seconds = Vec::new();
+    // Each disk has its own pace.
+    let begin = |(number, config): (usize, &VolumeConfig)| {
+        let (config, owner, env, open_index) = (config.clone(), *owner, env.clone(), open_index.clone());
+        let queue_bytes = options.lane_queue_bytes;
+        Opening::begin(env, move |env, accesses| {
+            let open = || DiskVolume::open(number, &config, &owner, queue_bytes, env, accesses, &*open_index);
+            out_of_reserve(&config, env, || recovered(env, open))
+        })
+    };
+    let openings = configs.iter().enumerate().map(begin).collect::<Result<Vec<_>, _>>()?;
+    let opened: Vec<_> = openings.into_iter().map(|opening| opening.wait(options.disk_timeout)).collect();
+    for (config, opened) in configs.iter().zip(opened) {
+        match opened {
+            Ok((volume, found)) => {
+                for replica in found {
+                    let (best, second) = match replicas.remove(&replica.id) {
+                        None => (replica, None),
+                        Some(other) if other.rank() < replica.rank() => (replica, Some(other)),
+                        Some(other) => (other, Some(replica)),
+                    };
+                    replicas.insert(best.id, best);
+                    seconds.extend(second);
+                }
+                slots.push(Slot::InUse(Arc::new(volume)));
+            }
+            Err(OpenError::Foreign(error)) => return Err(error),
+            Err(OpenError::Failed(error)) => {
+                tracing::error!(volume = %config.path.display(), %error, "a disk volume cannot be used");
+                slots.push(Slot::Failed { path: config.path.clone(), why: error.message });
+            }
+        }
+    }
+    let why = slots.iter().find_map(|slot| match slot {
+        Slot::Failed { why, .. } => Some(why.clone()),
+        Slot::InUse(_) => None,
+    });
+    if !slots.iter().any(|slot| matches!(slot, Slot::InUse(_))) {
+        let why = why.unwrap_or_else(|| "none is set".into());
+        return Err(Error::new(ErrorCode::VolumeFailed, format!("no disk volume can be used: {why}")));
+    }
+    let shared = Arc::new(Shared::new(owner.datanode, env.clock.clone(), options, slots, replicas));
+    // LIMIT: a disk that begins to hang just now holds the start up.
+    for second in seconds {
+        relocate::settle_second(&shared, &second);
+    }
+    // Damaged ones close by themselves.
+    shared.all().iter().for_each(|replica| shared.may_close(replica));
+    let mut lanes = Vec::new();
+    for volume in shared.volumes() {
+        lanes.extend([false, true].map(|paged| Lane::new(shared.clone(), volume.clone(), paged)));
+    }
+    let upkeeps = shared.volumes().map(|volume| Upkeep::new(shared.clone(), volume.clone())).collect();
+    Ok((shared, lanes, upkeeps))
+}
+
+/// A volume that a thread of its own opens.
+struct Opening {
+    accesses: Arc<Accesses>,
+    opened: mpsc::Receiver<Opened>,
+}
+
+impl Opening {
+    /// `open` is given a disk all of whose accesses are noted.
+    fn begin(env: Env, open: impl FnOnce(&Env, &Arc<Accesses>) -> Opened + Send + 'static) -> Result<Self, Error> {
+        let accesses = Arc::new(Accesses::new(env.clock.clone()));
+        let (env, noted) = (Env { disk: accesses.watch(env.disk), ..env }, accesses.clone());
+        let (tell, opened) = mpsc::sync_channel(1);
+        // One that was given up, and comes to an end after all, is closed again.
+        let thread =
+            std::thread::Builder::new().name("open-volume".into()).spawn(move || drop(tell.send(open(&env, &noted))));
+        thread.map_err(|error| Error::internal(format!("start a thread: {error}")))?;
+        Ok(Self { accesses, opened })
+    }
+
+    /// Waits however long it takes, unless it comes to no further access within `timeout`. So what it waits for in the index, which notes none, counts as well.
+    fn wait(self, timeout: Duration) -> Opened {
+        let failed = |text: String| Err(OpenError::Failed(Error::new(ErrorCode::VolumeFailed, text)));
+        // At one look alone it may be this process that stood still.
+        let mut was_late = false;
+        loop {
+            match self.opened.recv_timeout(LOOK_EVERY) {
+                Ok(opened) => return opened,
+                Err(RecvTimeoutError::Disconnected) => return failed("the thread that opened it panicked".into()),
+                Err(RecvTimeoutError::Timeout) => {}
+            }
+            let stuck = self.accesses.since_latest();
+            if was_late && stuck >= timeout {
+                return failed(format!("it hangs: its opening has not gone on for {} s", stuck.as_secs()));
+            }
+            was_late = stuck >= timeout;
+        }
+    }
+}
+
+/// Opens a volume and its replicas, with a new index where the old one turns out to be damaged.
+fn recovered(env: &Env, open: impl Fn() -> Result<DiskVolume, OpenError>) -> Opened {
+    let recover = |volume: &DiskVolume| open_replicas(volume, env.clock.now_ms()).map_err(OpenError::Failed);
+    let mut volume = open()?;
+    let mut found = recover(&volume);
+    if found.is_err() && volume.index.is_rotten() {
+        tracing::error!(volume = %volume.path.display(), "the block index is damaged; it is made anew from the segments");
+        volume.mark_rotten_index();
+        // Before another is opened in its place.
+        drop(volume);
+        volume = open()?;
+        found = recover(&volume);
+    }
+    let found = found?;
+    volume.refresh_space(env.clock.boot()).map_err(|error| OpenError::Failed(volume.error(error)))?;
+    volume.index.serve();
+    Ok((volume, found))
+}
+
+/// Tries again for as long as the disk is full, each time with another slice of the space that was kept back.
+fn out_of_reserve(config: &VolumeConfig, env: &Env, attempt: impl Fn() -> Opened) -> Opened {
+    for _ in 0..SLICES {
+        match attempt() {
+            Err(OpenError::Failed(error)) if error.code == ErrorCode::DiskFull => {
+                tracing::warn!(volume = %config.path.display(), %error, "a disk volume had no room to be opened; it is tried again");
+                Reserve::new(env.disk.clone(), config.path.clone(), config.reserved_bytes).give_up_slice();
+            }
+            opened => return opened,
+        }
+    }
+    attempt()
+}
+
+#[cfg(test)]
+impl crate::store::Store {
+    /// A store whose lanes and background run when the test says so.
+    pub(crate) fn open_by_hand(
+        configs: &[VolumeConfig],
+        owner: &Owner,
+        options: Options,
+        env: &Env,
+        open_index: &Arc<OpenIndex>,
+    ) -> Result<(Self, Vec<Lane>, Vec<Upkeep>), Error> {
+        let (shared, lanes, upkeeps) = open_parts(configs, owner, options, env, open_index)?;
+        Ok((Self { shared, threads: parking_lot::Mutex::default() }, lanes, upkeeps))
+    }
+
+    /// What the store shares.
+    pub(crate) fn shared(&self) -> &Arc<Shared> {
+        &self.shared
+    }
+}

@@ -1,0 +1,113 @@
+//! What every version of the format on disk looks like: the files in `datanode/golden/<version>` are replicas as a store of then left them.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use ozone_common::ErrorCode;
+use ozone_common::env::{Disk, RealDisk};
+
+use super::fixture::{World, block, code, content};
+use crate::store::ReplicaState;
+
+/// The version that is written today.
+const VERSION: u32 = 1;
+
+/// Blocks of container 1: local number, epoch, and bytes. They were whole at once, made of chunks, and cut by a seal.
+const BLOCKS: [(u32, u32, usize); 4] = [(1, 1, 10), (3, 1, 5000), (10, 1, 20_000), (11, 2, 10_000)];
+
+fn golden(version: u32) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("golden/{version}"))
+}
+
+/// Every kind of record, in a closed replica and in an open one that a crash left.
+fn write_everything() -> World {
+    let mut world = World::new(1);
+    for (local, length) in [(1, 10), (2, 300), (3, 5000)] {
+        world.put(block(1, local), &content(block(1, local), length)).unwrap();
+    }
+    for local in [10, 11, 12] {
+        let data = content(block(1, local), 20_000);
+        let mut writer = world.open_block(block(1, local), 1).unwrap();
+        world.append(&mut writer, 0, data.slice(..16 << 10)).unwrap();
+        world.append(&mut writer, 16 << 10, data.slice(16 << 10..)).unwrap();
+        if local == 10 {
+            world.finish(writer, data.len()).unwrap();
+        }
+    }
+    assert_eq!(world.seal(block(1, 11), 2, Some(10_000)).unwrap(), 10_000);
+    assert_eq!(world.seal(block(1, 13), 2, None).unwrap(), 0);
+    world.delete(1, 2, 1, 7).unwrap();
+    world.close(1, 2).unwrap();
+    // Nobody comes back for block 12.
+    world.clock.advance(600_000);
+    world.settle();
+    world.put(block(2, 1), &content(block(2, 1), 100)).unwrap();
+    world
+}
+
+/// What must be found of it, by any later version.
+fn check(world: &World) {
+    for (local, epoch, length) in BLOCKS {
+        let data = content(block(1, local), 20_000.max(length));
+        assert_eq!(world.read(block(1, local), epoch, length).unwrap(), data[..length], "block {local}");
+    }
+    for (deleted_or_unfinished, length) in [(2, 300), (12, 20_000)] {
+        let read = world.read(block(1, deleted_or_unfinished), 1, length);
+        assert_eq!(code(read), ErrorCode::BlockNotFound, "block {deleted_or_unfinished}");
+    }
+    assert_eq!(world.read(block(2, 1), 1, 100).unwrap(), content(block(2, 1), 100));
+    let closed = world.report(1).unwrap();
+    assert_eq!((closed.state, closed.epoch, closed.block_count), (ReplicaState::Closed, 2, BLOCKS.len() as u64));
+    assert_eq!(world.report(2).unwrap().state, ReplicaState::Closing);
+    world.check_totals();
+}
+
+fn replicas(world: &World) -> BTreeMap<PathBuf, Vec<u8>> {
+    let root = World::volume_path(0).join("containers");
+    let files = world
+        .disk
+        .files()
+        .into_iter()
+        .filter_map(|path| Some((path.strip_prefix(&root).ok()?.to_owned(), world.file(&path))));
+    files.collect()
+}
+
+#[test]
+fn replicas_of_every_version_are_read() {
+    for version in 1..=VERSION {
+        let mut world = World::new(2);
+        for folder in std::fs::read_dir(golden(version)).unwrap().map(Result::unwrap) {
+            let to = world.store().shared().volumes().next().unwrap().containers().join(folder.file_name());
+            world.disk.create_dir_all(&to).unwrap();
+            for file in std::fs::read_dir(folder.path()).unwrap().map(Result::unwrap) {
+                world.disk.write_atomic(&to.join(file.file_name()), &std::fs::read(file.path()).unwrap()).unwrap();
+            }
+        }
+        world.lose_index();
+        check(&world);
+    }
+}
+
+#[test]
+fn what_is_written_today_is_the_newest_version() {
+    let mut world = write_everything();
+    let written = replicas(&world);
+    world.restart();
+    check(&world);
+    let read = |path: &PathBuf| std::fs::read(golden(VERSION).join(path)).unwrap_or_default();
+    let expected: BTreeMap<PathBuf, Vec<u8>> = written.keys().map(|path| (path.clone(), read(path))).collect();
+    if written == expected {
+        return;
+    }
+    let folder = std::env::temp_dir().join(format!("ozone-format-{}", std::process::id()));
+    for (path, bytes) in &written {
+        RealDisk.create_dir_all(folder.join(path).parent().unwrap()).unwrap();
+        RealDisk.write_atomic(&folder.join(path), bytes).unwrap();
+    }
+    let differ: Vec<&PathBuf> = written.keys().filter(|path| written[*path] != expected[*path]).collect();
+    panic!(
+        "{differ:?} are not as in version {VERSION}. A new version needs a number of its own, and its files in {}: they are in {}",
+        golden(VERSION + 1).display(),
+        folder.display()
+    );
+}

@@ -1,0 +1,7 @@
+//! Bandwidth limits for background I/O, and the client latency measurement that slows replication down.
+
+mod client_latency;
+mod limiter;
+
+pub(crate) use client_latency::{Foreground, Kind};
+pub(crate) use limiter::Pace;

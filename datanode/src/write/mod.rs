@@ -1,3 +1,0 @@
-//! Blocks that are being written.
-
-pub(crate) mod session;
