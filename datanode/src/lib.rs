@@ -1,10 +1,32 @@
-//! Container storage: packed segments, block index, group commit, the block transport's server.
+//! The datanode: stores container replicas on local disks and serves their blocks to clients.
 //!
-//! `service` takes the requests of clients (tokens, order, credit) to the `store`, which keeps replicas on the disk volumes;
-//! `heartbeat` tells the SCM what is here and carries out what it orders. docs/internals/containers.md tells a container's life.
+//! The modules form layers. A module imports only from the rows above its own in this table, which starts with the
+//! lowest layer. `cargo xtask tidy` enforces the order.
+//!
+//! | Layer | Modules | Job |
+//! | --- | --- | --- |
+//! | Basics | `types`, `disk_error`, `throttle` | Value types, disk error classes, bandwidth limits |
+//! | Formats | `format` | Segment records, index rows, manifests, digests |
+//! | Disk volume | `replica_state` | The in-memory state of one replica; no I/O |
+//! | | `index` | The block index of one volume |
+//! | | `volume` | One disk: its identity, free space, index and work queues |
+//! | | `segment` | Reading, verifying, scanning and copying segment files |
+//! | Replica | `recovery` | Opening a volume's replicas after a shutdown or crash |
+//! | | `replica` | The replica registry; write, seal, delete, close, relocate, remove |
+//! | Store | [`store`] | The storage API that the services use |
+//! | Background work | `background` | Maintenance, compaction, scanner, disk balancer, watchdog |
+//! | | `startup` | `Store::open`: opens the volumes and starts the store's threads |
+//! | Services | `config`, `identity`, `metrics`, `together` | Settings, metrics and node-level state files |
+//! | | `replication` | Copying, reconstructing, merging and packing replicas |
+//! | | `service`, `heartbeat` | Client requests; reports to the SCM and its commands |
+//! | | `server` | Starting and stopping the datanode |
+//!
+//! `replica_state` is below `volume` because a volume's queues hold the replicas that their jobs apply to.
+//! docs/internals/containers.md describes the life cycle of a container.
 
 mod background;
 mod config;
+mod disk_error;
 mod format;
 mod heartbeat;
 mod identity;

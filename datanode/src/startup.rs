@@ -3,6 +3,7 @@
 //! Opening a volume may end anywhere, as a crash may end it. So where it meets something that can be mended, a rotten index or a full disk, it is begun anew.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
@@ -11,23 +12,68 @@ use ozone_common::env::Env;
 use ozone_common::id::ContainerId;
 use ozone_common::reserve::{Reserve, SLICES};
 use ozone_common::{Error, ErrorCode};
+use ozone_kvstore::rocks::{Memory, RocksOptions, RocksStore};
 
+use crate::background::balancer::Balancer;
 use crate::background::maintenance::Upkeep;
+use crate::background::scanner::Scanner;
+use crate::background::watchdog;
+use crate::format::row::TABLES;
 use crate::recovery::open_replicas;
 use crate::replica::registry::{Shared, Slot};
 use crate::replica::relocate;
 use crate::replica::segment_writer::Lane;
 use crate::replica_state::Replica;
-use crate::store::{Options, Owner, VolumeConfig};
+use crate::store::{Options, Owner, Store, VolumeConfig};
 use crate::volume::{Accesses, DiskVolume, OpenError, OpenIndex};
 
 /// Between two looks whether a disk that is being opened hangs.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Memory of the indexes of all volumes: in all, and of that for rows not yet flushed.
+const INDEX_CACHE_BYTES: usize = 32 << 20;
+const INDEX_WRITE_BYTES: usize = 16 << 20;
 
 type Opened = Result<(DiskVolume, Vec<Arc<Replica>>), OpenError>;
 
+impl Store {
+    /// Opens the volumes and recovers what a crash left. Waits for the disk, for seconds after a crash.
+    ///
+    /// # Errors
+    /// Where no volume can be used, or one belongs to another cluster or datanode. A volume that fails alone is reported failed.
+    pub fn open(volumes: Vec<VolumeConfig>, owner: Owner, options: Options, env: Env) -> Result<Self, Error> {
+        let memory = Memory::new(INDEX_CACHE_BYTES, INDEX_WRITE_BYTES);
+        let open_index = move |path: &Path| -> ozone_kvstore::Result<Arc<dyn ozone_kvstore::Store>> {
+            let options = RocksOptions { memory: memory.clone(), ..RocksOptions::default() };
+            Ok(Arc::new(RocksStore::open(path, TABLES, &options)?))
+        };
+        let open_index: Arc<OpenIndex> = Arc::new(open_index);
+        let (shared, lanes, upkeeps) = open_parts(&volumes, &owner, options, &env, &open_index)?;
+        let is_scanned = shared.options.scan_bandwidth > 0;
+        let scanned = shared.volumes().filter(|_| is_scanned).cloned();
+        let scanners: Vec<_> = scanned.map(|volume| Scanner::new(shared.clone(), volume)).collect();
+        let is_balanced = shared.options.balancer_bandwidth > 0 && shared.slots.len() > 1;
+        let balancer = is_balanced.then(|| Balancer::new(shared.clone()));
+        let store = Self::new(shared);
+        for (number, lane) in lanes.into_iter().enumerate() {
+            store.spawn(format!("dn-lane-{number}"), Some(lane.volume.clone()), move || lane.run())?;
+        }
+        for upkeep in upkeeps {
+            store.spawn("dn-upkeep".into(), Some(upkeep.volume.clone()), move || upkeep.run())?;
+        }
+        for scanner in scanners {
+            store.spawn("dn-scan".into(), Some(scanner.volume.clone()), move || scanner.run())?;
+        }
+        let watched = store.shared().clone();
+        store.spawn("dn-watch".into(), None, move || watchdog::run(&watched))?;
+        if let Some(balancer) = balancer {
+            store.spawn("dn-balance".into(), None, move || balancer.run())?;
+        }
+        Ok(store)
+    }
+}
+
 /// Opens volumes and replicas; gives what the threads will own.
-pub(crate) fn open_parts(
+fn open_parts(
     configs: &[VolumeConfig],
     owner: &Owner,
     options: Options,
@@ -166,7 +212,7 @@ fn out_of_reserve(config: &VolumeConfig, env: &Env, attempt: impl Fn() -> Opened
 }
 
 #[cfg(test)]
-impl crate::store::Store {
+impl Store {
     /// A store whose lanes and background run when the test says so.
     pub(crate) fn open_by_hand(
         configs: &[VolumeConfig],
@@ -176,11 +222,6 @@ impl crate::store::Store {
         open_index: &Arc<OpenIndex>,
     ) -> Result<(Self, Vec<Lane>, Vec<Upkeep>), Error> {
         let (shared, lanes, upkeeps) = open_parts(configs, owner, options, env, open_index)?;
-        Ok((Self { shared, threads: parking_lot::Mutex::default() }, lanes, upkeeps))
-    }
-
-    /// What the store shares.
-    pub(crate) fn shared(&self) -> &Arc<Shared> {
-        &self.shared
+        Ok((Self::new(shared), lanes, upkeeps))
     }
 }

@@ -11,15 +11,17 @@ use ozone_common::Error;
 use ozone_common::env::DiskFile;
 use ozone_common::id::ContainerId;
 
+use crate::disk_error::{is_unreadable, will_pass};
+use crate::format::manifest::Damage;
 use crate::format::record::{HEADER_BYTES, Header, Kind, SEGMENT_HEAD_BYTES, SegmentHead};
 use crate::format::row::{Body, Place};
 use crate::replica::registry::Shared;
-use crate::replica::segment_writer::write_end;
-use crate::replica_state::{Damage, Leaving, Phase, Replica, Segment};
+use crate::replica_state::{Leaving, Phase, Replica, Segment};
 use crate::segment::scan::{Expected, scan};
+use crate::segment::write_end;
+use crate::volume::DiskVolume;
 use crate::volume::pressure::{Action, Pressure};
 use crate::volume::write_queue::{Done, Job, Refused};
-use crate::volume::{DiskVolume, is_unreadable, will_pass};
 
 /// Holes punched before others get their turn.
 const HOLES_STEP: usize = 256;

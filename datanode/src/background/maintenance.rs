@@ -8,12 +8,13 @@ use ozone_common::id::{BlockId, ContainerId};
 use ozone_common::{Error, ErrorCode};
 
 use super::compaction::{self, Candidate, Doomed, Sparse};
+use crate::format::manifest::Damage;
 use crate::recovery::mend;
 use crate::replica::close::{self, Look};
 use crate::replica::registry::Shared;
 use crate::replica::relocate::Relocation;
 use crate::replica::remove;
-use crate::replica_state::{Damage, Phase, Replica};
+use crate::replica_state::{Phase, Replica};
 use crate::segment::read::Source;
 use crate::segment::verify::{Checker, Depth};
 use crate::store::CorruptBlock;

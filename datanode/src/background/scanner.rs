@@ -15,11 +15,13 @@ use std::time::Duration;
 use ozone_common::Error;
 
 use super::pace::Pace;
+use crate::disk_error::will_pass;
+use crate::format::manifest::Damage;
 use crate::replica::registry::Shared;
-use crate::replica_state::{Damage, Leaving, Phase, Replica};
+use crate::replica_state::{Leaving, Phase, Replica};
 use crate::segment::read::Source;
 use crate::segment::verify::{Checker, Depth};
-use crate::volume::{DiskVolume, will_pass};
+use crate::volume::DiskVolume;
 
 /// How often it is looked whether there is something to do.
 const TICK: Duration = Duration::from_secs(1);

@@ -10,10 +10,28 @@ use ozone_common::env::Disk;
 use ozone_common::id::{ContainerId, DatanodeId};
 use prost::Message;
 
-use crate::replica_state::Damage;
-
 const FILE: &str = "replica";
 const MAGIC: &[u8; 8] = b"O3REPL\0\x01";
+
+/// What is wrong with a replica.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Damage {
+    pub why: String,
+    /// The index still has all blocks, though some do not read.
+    pub lists_all: bool,
+}
+
+impl Damage {
+    /// Bytes of blocks that are known do not read, or are wrong.
+    pub(crate) fn of_bytes(why: String) -> Self {
+        Self { why, lists_all: true }
+    }
+
+    /// There may have been blocks that nobody here knows of any more.
+    pub(crate) fn of_index(why: String) -> Self {
+        Self { why, lists_all: false }
+    }
+}
 
 /// What the file says.
 #[derive(Clone, PartialEq, Message)]

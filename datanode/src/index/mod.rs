@@ -4,6 +4,7 @@
 //! each segment is covered, and recovery applies the rest again. So it may be lost, and is then made anew.
 
 mod corruption;
+pub(crate) mod digest;
 pub(crate) mod edit;
 
 use std::ops::Bound;
@@ -19,12 +20,12 @@ use parking_lot::Mutex;
 
 use self::corruption::NotingStore;
 use self::edit::Edit;
+use crate::disk_error::is_full;
 use crate::format::row::{
     BLOCKS, BlockRow, COUNTS, CountsRow, HOLES, PIECES, PieceRow, SEGMENTS, SegmentRow, TOMBSTONES, UNFINISHED,
     block_key, block_of, block_span, container_key, container_span, hole_of, piece_key, piece_offset, segment_key,
 };
-use crate::store::LocalRange;
-use crate::volume::is_full;
+use crate::types::LocalRange;
 
 /// Between two looks whether an index without space has some again.
 const SPACE_PAUSE: Duration = Duration::from_millis(100);

@@ -20,11 +20,12 @@ use ozone_common::id::ContainerId;
 pub(crate) use index_repair::mend;
 pub(crate) use replay::forget_rows;
 
+use crate::disk_error::is_unreadable;
 use crate::format::manifest::Manifest;
 use crate::format::row::COUNTS;
 use crate::index::failed;
 use crate::replica_state::{Replica, parse_segment_name};
-use crate::volume::{DiskVolume, REMOVED, is_unreadable};
+use crate::volume::{DiskVolume, REMOVED};
 
 /// Opens all replicas of a volume.
 ///

@@ -9,14 +9,14 @@ use ozone_common::env::DiskFile;
 use ozone_common::id::{BlockId, ContainerId};
 use ozone_kvstore::Batch;
 
-use crate::format::manifest::Manifest;
+use crate::format::manifest::{Damage, Manifest};
 use crate::format::record::{Header, Kind, SEGMENT_HEAD_BYTES};
 use crate::format::row::{CountsRow, SegmentRow, container_rows, id_hash};
+use crate::index::digest::make_digest;
 use crate::index::failed;
-use crate::replica::close::make_digest;
-use crate::replica::segment_writer::write_end;
-use crate::replica_state::{Damage, Phase, Replica, Segment};
+use crate::replica_state::{Phase, Replica, Segment};
 use crate::segment::scan::{Expected, Scan, is_ended, scan};
+use crate::segment::write_end;
 use crate::volume::DiskVolume;
 
 /// Changes written to the index at a time.
@@ -63,7 +63,7 @@ pub(super) fn open_replica(
         state.unhealthy = unhealthy;
     }
     if manifest.closed.is_some() && replica.totals.lock().counts.digest.is_none() {
-        make_digest(volume, &replica)?;
+        make_digest(&volume.index, &replica)?;
     }
     Ok(replica)
 }

@@ -6,7 +6,7 @@ use ozone_common::id::ContainerId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::store::CorruptBlock;
+use crate::types::CorruptBlock;
 
 /// LIMIT: corrupt blocks not yet told; beyond it their replicas' state alone tells.
 const CORRUPT_MAX: usize = 1024;

@@ -14,8 +14,7 @@ use ozone_common::id::BlockId;
 use ozone_common::{Error, ErrorCode};
 
 use super::registry::Shared;
-use crate::format::digest::Digest;
-use crate::index::edit::item;
+use crate::index::digest::make_digest;
 use crate::replica_state::{Leaving, Phase, Replica, WriterState};
 use crate::volume::DiskVolume;
 use crate::volume::write_queue::{Done, Job, Refused};
@@ -132,7 +131,7 @@ fn push(queue: &crate::volume::write_queue::Queue, job: Job) {
 /// All segments are ended: digest, manifest, CLOSED.
 pub(crate) fn finish(shared: &Arc<Shared>, replica: &Arc<Replica>) {
     let Ok(volume) = shared.volume_of(replica) else { return };
-    let outcome = make_digest(volume, replica).inspect_err(|error| shared.fail(volume, error));
+    let outcome = make_digest(&volume.index, replica).inspect_err(|error| shared.fail(volume, error));
     let outcome = outcome.and_then(|()| shared.save_closed(volume, replica));
     if let Err(error) = outcome {
         return back(shared, replica, &error);
@@ -140,32 +139,4 @@ pub(crate) fn finish(shared: &Arc<Shared>, replica: &Arc<Replica>) {
     replica.state.lock().close();
     tracing::info!(container = %replica.id, "a replica is closed");
     shared.changes.replica(replica.id);
-}
-
-/// Computes the digest of a replica from the index; deletes meanwhile are counted.
-///
-/// # Errors
-/// `VolumeFailed`.
-pub(crate) fn make_digest(volume: &DiskVolume, replica: &Arc<Replica>) -> Result<(), Error> {
-    let index = &volume.index;
-    let mut edit = index.edit();
-    edit.begin_digest(replica);
-    // ORDER: within the edit, so that each change is either in the snapshot or collected.
-    let snapshot = index.store().snapshot();
-    drop(edit);
-    let mut digest = Digest::default();
-    index.visit_blocks(&*snapshot, replica.id, |block, row| {
-        if row.is_final {
-            digest.add_block(item(block, &row));
-        }
-        Ok(())
-    })?;
-    index.visit_tombstones(&*snapshot, replica.id, |first, count| {
-        let blocks = (0..u64::from(count)).filter_map(|i| BlockId::new(first.get() + i));
-        blocks.for_each(|block| digest.add_tombstone(block));
-    })?;
-    drop(snapshot);
-    let mut edit = index.edit();
-    edit.end_digest(replica, digest);
-    edit.commit()
 }

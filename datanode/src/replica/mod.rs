@@ -5,6 +5,7 @@
 
 pub(crate) mod changes;
 pub(crate) mod close;
+pub(crate) mod delete;
 pub(crate) mod registry;
 pub(crate) mod relocate;
 pub(crate) mod remove;

@@ -18,12 +18,13 @@ use parking_lot::{Condvar, Mutex, RwLock};
 use super::changes::ChangeLog;
 use super::relocate::Relocation;
 use super::remove;
-use crate::format::manifest::{Closed, ClosedSegment, Manifest};
-use crate::replica_state::{Damage, Leaving, Phase, Replica, members};
-use crate::store::{NewReplica, Options, VolumeReport};
+use crate::disk_error::{is_unreadable, will_pass};
+use crate::format::manifest::{Closed, ClosedSegment, Damage, Manifest};
+use crate::replica_state::{Leaving, Phase, Replica, members};
+use crate::types::{NewReplica, Options, VolumeReport};
+use crate::volume::DiskVolume;
 use crate::volume::tasks::Todo;
 use crate::volume::write_queue::Done;
-use crate::volume::{DiskVolume, is_unreadable, will_pass};
 
 /// LIMIT: blocks waiting to be verified.
 const SUSPECTS_MAX: usize = 1024;

@@ -19,15 +19,16 @@ use ozone_common::id::ContainerId;
 use ozone_common::{Error, ErrorCode};
 
 use super::close::end_segments;
+use super::delete::delete;
 use super::registry::Shared;
 use super::remove::set_aside;
+use crate::disk_error::will_pass;
 use crate::index::edit::item;
 use crate::replica_state::{Leaving, Phase, Replica};
 use crate::segment::copy::{Failed, copy_rows, copy_segments, read_back};
 use crate::segment::read::Source;
-use crate::store::delete;
+use crate::volume::DiskVolume;
 use crate::volume::pressure::LINGER_MS;
-use crate::volume::{DiskVolume, will_pass};
 
 /// What is to be done next.
 #[derive(Debug)]

@@ -10,7 +10,7 @@ use crate::index::Index;
 use crate::index::edit::cuts_window;
 use crate::replica_state::{Phase, Replica};
 use crate::segment::read::{Source, cut_checksum};
-use crate::store::Seal;
+use crate::types::Seal;
 use crate::volume::DiskVolume;
 
 /// The answer's length, and the record to be written first (its place is filled in by the lane).

@@ -19,14 +19,14 @@ use ozone_common::{Error, ErrorCode};
 
 use super::registry::Shared;
 use super::write_batch::{Answer, Entry, Group};
-use crate::format::record::{
-    Header, Kind, RECORD_ALIGN, SEGMENT_BYTES_MAX, SEGMENT_HEAD_BYTES, SegmentHead, fill_length,
-};
+use crate::disk_error::is_full;
+use crate::format::record::{Header, Kind, SEGMENT_BYTES_MAX, SEGMENT_HEAD_BYTES, SegmentHead, fill_length};
 use crate::index::edit::Edit;
 use crate::replica_state::{OpenBlock, Replica};
+use crate::segment::write_end;
+use crate::volume::DiskVolume;
 use crate::volume::pressure::small_segment_bytes;
 use crate::volume::write_queue::Job;
-use crate::volume::{DiskVolume, is_full};
 
 /// Most payload that one batch takes.
 const BATCH_BYTES_MAX: usize = 16 << 20;
@@ -442,17 +442,6 @@ fn first_bytes(container: ContainerId, segment: u32, paged: bool) -> Vec<u8> {
         bytes.resize(fill.end() as usize, 0);
     }
     bytes
-}
-
-/// Appends the record that ends a segment at `length`, all before which is durable, and makes it durable. Gives where it ends.
-pub(crate) fn write_end(file: &dyn DiskFile, container: ContainerId, segment: u32, length: u64) -> io::Result<u64> {
-    debug_assert!(length.is_multiple_of(RECORD_ALIGN));
-    let header = Header::of_segment(Kind::End, container, segment, length, length, 0);
-    let mut bytes = Vec::new();
-    header.encode(&mut bytes);
-    file.write_all_at(&mut [IoSlice::new(&bytes)], length)?;
-    file.sync_data()?;
-    Ok(header.end())
 }
 
 fn settle_open(open: &OpenBlock, outcome: &Result<u64, Error>, written_to: Option<u64>) {

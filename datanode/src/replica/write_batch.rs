@@ -12,7 +12,7 @@ use ozone_common::id::BlockId;
 
 use crate::format::record::{Header, Kind, fill_length, transaction_words};
 use crate::replica_state::{OpenBlock, Replica};
-use crate::store::Durability;
+use crate::types::Durability;
 use crate::volume::write_queue::{Done, Job};
 
 /// Whom to tell.

@@ -21,8 +21,9 @@ use parking_lot::Mutex;
 
 use self::local_set::LocalSet;
 use crate::format::digest::Digest;
+use crate::format::manifest::Damage;
 use crate::format::row::{CountsRow, SegmentRow};
-use crate::store::{Durability, ReplicaReport, ReplicaState};
+use crate::types::{Durability, ReplicaReport, ReplicaState};
 
 /// How far its life is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -46,26 +47,6 @@ pub(crate) enum Leaving {
     Asked,
     /// The lanes end what they have of it.
     Ending,
-}
-
-/// What is wrong with a replica.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Damage {
-    pub why: String,
-    /// The index still has all blocks, though some do not read.
-    pub lists_all: bool,
-}
-
-impl Damage {
-    /// Bytes of blocks that are known do not read, or are wrong.
-    pub(crate) fn of_bytes(why: String) -> Self {
-        Self { why, lists_all: true }
-    }
-
-    /// There may have been blocks that nobody here knows of any more.
-    pub(crate) fn of_index(why: String) -> Self {
-        Self { why, lists_all: false }
-    }
 }
 
 /// What writers are judged by.

@@ -4,3 +4,21 @@ pub(crate) mod copy;
 pub(crate) mod read;
 pub(crate) mod scan;
 pub(crate) mod verify;
+
+use std::io::{self, IoSlice};
+
+use ozone_common::env::DiskFile;
+use ozone_common::id::ContainerId;
+
+use crate::format::record::{Header, Kind, RECORD_ALIGN};
+
+/// Appends the record that ends a segment at `length`, all before which is durable, and makes it durable. Gives where it ends.
+pub(crate) fn write_end(file: &dyn DiskFile, container: ContainerId, segment: u32, length: u64) -> io::Result<u64> {
+    debug_assert!(length.is_multiple_of(RECORD_ALIGN));
+    let header = Header::of_segment(Kind::End, container, segment, length, length, 0);
+    let mut bytes = Vec::new();
+    header.encode(&mut bytes);
+    file.write_all_at(&mut [IoSlice::new(&bytes)], length)?;
+    file.sync_data()?;
+    Ok(header.end())
+}

@@ -17,12 +17,13 @@ use ozone_common::id::BlockId;
 use ozone_common::limits::BYTES_PER_CHECKSUM;
 use ozone_common::{Error, ErrorCode};
 
+use crate::disk_error::is_unreadable;
 use crate::format::record::{Extent, HEADER_BYTES, Header};
 use crate::format::row::{BlockRow, Body, PieceRow, Place};
 use crate::index;
 use crate::replica_state::Replica;
-use crate::store::{Piece, Read};
-use crate::volume::{DiskVolume, is_unreadable};
+use crate::types::{Piece, Read};
+use crate::volume::DiskVolume;
 
 const WINDOW: u64 = BYTES_PER_CHECKSUM as u64;
 /// A record without pages of its own is read in one go up to this, header and payload.

@@ -10,8 +10,8 @@ use std::io;
 use ozone_common::env::DiskFile;
 use ozone_common::id::{BlockId, ContainerId};
 
+use crate::disk_error::is_unreadable;
 use crate::format::record::{HEADER_BYTES, Header, Kind, RECORD_ALIGN, SEGMENT_HEAD_BYTES, SegmentHead, WORDS_MAX};
-use crate::volume::is_unreadable;
 
 /// What is read of a file at a time.
 const READ_BYTES: usize = 64 << 10;
@@ -339,7 +339,7 @@ mod tests {
         let (_, file, headers) = segment(2, 2);
         let end = headers[1].end();
         assert!(!is_ended(&*file, expected(), end).unwrap());
-        let end = crate::replica::segment_writer::write_end(&*file, expected().container, 3, end).unwrap();
+        let end = crate::segment::write_end(&*file, expected().container, 3, end).unwrap();
         assert!(is_ended(&*file, expected(), end).unwrap());
         assert!(scan_all(&file).ended);
     }

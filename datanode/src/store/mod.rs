@@ -23,35 +23,29 @@ mod restore;
 pub(crate) mod tests;
 mod writer;
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ozone_common::buffers::Placed;
 use ozone_common::checksum::first_mismatch;
-use ozone_common::env::Env;
-use ozone_common::id::{BlockId, ClusterId, ContainerId, DatanodeId, LOCAL_BITS};
+use ozone_common::id::{BlockId, ContainerId};
 use ozone_common::limits::FRAME_PAYLOAD_MAX;
-use ozone_common::media::Media;
 use ozone_common::{Error, ErrorCode};
-use ozone_kvstore::rocks::{Memory, RocksOptions, RocksStore};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::background::balancer::Balancer;
-use crate::background::scanner::Scanner;
-use crate::background::watchdog;
-use crate::format::row::TABLES;
+use crate::replica::delete::delete;
 use crate::replica::registry::Shared;
 use crate::replica_state::{self, Leaving, OpenState, Phase, Replica, State};
 use crate::segment::read::Plan;
-use crate::startup::open_parts;
-use crate::volume::write_queue::{Done, Job, Queue, Refused};
-use crate::volume::{DiskVolume, OpenIndex};
+use crate::volume::DiskVolume;
+use crate::volume::write_queue::{Job, Queue, Refused};
 
-pub use crate::types::{Changes, CorruptBlock, ReplicaReport, ReplicaState, VolumeReport};
+pub use crate::types::{
+    Changes, CorruptBlock, Durability, LocalRange, NewReplica, Options, Owner, Piece, Read, ReplicaReport,
+    ReplicaState, Seal, VolumeConfig, VolumeReport,
+};
 pub(crate) use replicas::Standing;
 pub use replicas::{BlockPage, StoredBlock};
 pub use writer::Writer;
@@ -60,84 +54,6 @@ pub use writer::Writer;
 const SMALL_RECORD_MAX: usize = 128 << 10;
 /// What threads of a disk volume that hangs are given to end.
 const STUCK_PAUSE: Duration = Duration::from_millis(200);
-/// Memory of the indexes of all volumes: in all, and of that for rows not yet flushed.
-const INDEX_CACHE_BYTES: usize = 32 << 20;
-const INDEX_WRITE_BYTES: usize = 16 << 20;
-
-/// One folder, usually one disk, that replicas are kept in.
-#[derive(Clone, Debug)]
-pub struct VolumeConfig {
-    /// The folder; made where it is absent.
-    pub path: PathBuf,
-    /// What it is on, where the kernel need not be asked.
-    pub media: Option<Media>,
-    /// Bytes of the file system that new data leaves free, for the index, deletes and whoever else is there.
-    pub reserved_bytes: u64,
-}
-
-/// Who the store belongs to; folders of another cluster or datanode are refused.
-#[derive(Clone, Copy, Debug)]
-pub struct Owner {
-    /// The cluster.
-    pub cluster: ClusterId,
-    /// This datanode.
-    pub datanode: DatanodeId,
-}
-
-/// What a caller may tune.
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// How long blocks that were neither finished nor sealed keep a closing replica from being CLOSED, milliseconds since they last grew.
-    /// At least as long as a writer needs to have a lost member recorded and to seal the survivors.
-    pub seal_grace_ms: u64,
-    /// Bytes that may wait in each of the two lanes of a volume.
-    pub lane_queue_bytes: usize,
-    /// A volume is taken out of use once a write or read of it has gone on for so long.
-    pub disk_timeout: Duration,
-    /// Bytes a second of each volume that are read to find damage; 0 = none.
-    pub scan_bandwidth: u64,
-    /// From the begin of one such round to that of the next, at least.
-    pub scan_interval_ms: u64,
-    /// The same of rounds in which only manifests, records' headers and the index are compared.
-    pub metadata_scan_interval_ms: u64,
-    /// Bytes a second that are copied from fuller to emptier volumes, and read back; 0 = none.
-    pub balancer_bandwidth: u64,
-    /// How much fuller or emptier than all together a volume may be, as a part of it.
-    pub balancer_threshold: f64,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self {
-            seal_grace_ms: 30_000,
-            lane_queue_bytes: 64 << 20,
-            disk_timeout: Duration::from_secs(60),
-            scan_bandwidth: 10 << 20,
-            scan_interval_ms: 7 * 24 * 3_600_000,
-            metadata_scan_interval_ms: 3 * 3_600_000,
-            balancer_bandwidth: 10 << 20,
-            balancer_threshold: 0.1,
-        }
-    }
-}
-
-/// When an answer is given.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Durability {
-    /// After fdatasync.
-    Disk,
-    /// Once it is in the page cache.
-    Memory,
-}
-
-/// What a replica is made with.
-#[derive(Clone, Copy, Default, Debug)]
-pub struct NewReplica<'a> {
-    /// Datanodes of the container under the writer's epoch, 16 bytes each; recorded.
-    pub members: &'a [Bytes],
-    /// What it is to lie on, where there is such a volume with room.
-    pub media: Option<Media>,
-}
 
 /// A whole block in one piece.
 #[derive(Clone, Debug)]
@@ -165,47 +81,6 @@ pub struct OpenBlock<'a> {
     pub new: NewReplica<'a>,
     /// When [`Writer::finish`] is answered; appends are answered once they are in the page cache.
     pub durability: Durability,
-}
-
-/// What [`Store::seal`] is asked.
-#[derive(Clone, Copy, Debug)]
-pub struct Seal {
-    /// Which block.
-    pub block: BlockId,
-    /// No append or put below this epoch from now on.
-    pub epoch: u32,
-    /// The length that the block ends with; `None` promises and asks how long it is.
-    pub length: Option<u64>,
-}
-
-/// What [`Store::read`] is asked.
-#[derive(Clone, Copy, Debug)]
-pub struct Read {
-    /// Which block.
-    pub block: BlockId,
-    /// The epoch it was committed under: a replica that has it under a lower one refuses.
-    pub epoch: u32,
-    /// Its committed length: a replica that holds less refuses.
-    pub block_length: u64,
-    /// First byte wanted.
-    pub offset: u64,
-    /// Bytes wanted, at least 1, ending within the block.
-    pub length: u64,
-    /// The shard that is meant, from 1; 0 = a whole copy, or whatever is here.
-    pub shard: u32,
-}
-
-/// A piece of a read: whole checksum windows of the block (the last may end with it), so it may begin before what was asked and end after.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Piece {
-    /// Where in the block it begins.
-    pub offset: u64,
-    /// CRC32C of each window, as the writer gave them. Not verified here: the reader does.
-    pub crcs: Vec<u32>,
-    /// The bytes, at most 1 MiB.
-    pub data: Placed,
-    /// Whether it is the last.
-    pub last: bool,
 }
 
 /// The pieces of a read, in order.
@@ -252,27 +127,11 @@ impl ReadPlan {
     }
 }
 
-/// Blocks of a container, by local number.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LocalRange {
-    /// The first.
-    pub first: u32,
-    /// How many, at least 1.
-    pub count: u32,
-}
-
-impl LocalRange {
-    /// Whether a block is among them.
-    pub fn contains(&self, local: u32) -> bool {
-        local.checked_sub(self.first).is_some_and(|at| at < self.count)
-    }
-}
-
 /// All replicas of this node. Shared by reference; safe from any thread.
 pub struct Store {
-    pub(crate) shared: Arc<Shared>,
+    shared: Arc<Shared>,
     /// With the disk volume that each works on, where it is one.
-    pub(crate) threads: Mutex<Vec<(Option<Arc<DiskVolume>>, std::thread::JoinHandle<()>)>>,
+    threads: Mutex<Vec<(Option<Arc<DiskVolume>>, std::thread::JoinHandle<()>)>>,
 }
 
 /// Queues a job that was judged.
@@ -307,45 +166,27 @@ fn verify(block: BlockId, data: &[u8], crcs: &[u32]) -> Result<(), Error> {
 }
 
 impl Store {
-    /// Opens the volumes and recovers what a crash left. Waits for the disk, for seconds after a crash.
-    ///
-    /// # Errors
-    /// Where no volume can be used, or one belongs to another cluster or datanode. A volume that fails alone is reported failed.
-    pub fn open(volumes: Vec<VolumeConfig>, owner: Owner, options: Options, env: Env) -> Result<Self, Error> {
-        let memory = Memory::new(INDEX_CACHE_BYTES, INDEX_WRITE_BYTES);
-        let open_index = move |path: &Path| -> ozone_kvstore::Result<Arc<dyn ozone_kvstore::Store>> {
-            let options = RocksOptions { memory: memory.clone(), ..RocksOptions::default() };
-            Ok(Arc::new(RocksStore::open(path, TABLES, &options)?))
-        };
-        let open_index: Arc<OpenIndex> = Arc::new(open_index);
-        let (shared, lanes, upkeeps) = open_parts(&volumes, &owner, options, &env, &open_index)?;
-        let is_scanned = shared.options.scan_bandwidth > 0;
-        let scanned = shared.volumes().filter(|_| is_scanned).cloned();
-        let scanners: Vec<_> = scanned.map(|volume| Scanner::new(shared.clone(), volume)).collect();
-        let is_balanced = shared.options.balancer_bandwidth > 0 && shared.slots.len() > 1;
-        let balancer = is_balanced.then(|| Balancer::new(shared.clone()));
-        let store = Self { shared, threads: Mutex::default() };
-        let spawn = |name: String, volume: Option<Arc<DiskVolume>>, work: Box<dyn FnOnce() + Send>| {
-            let thread = std::thread::Builder::new().name(name).spawn(work);
-            let thread = thread.map_err(|error| Error::internal(format!("no thread for the store: {error}")))?;
-            store.threads.lock().push((volume, thread));
-            Ok::<_, Error>(())
-        };
-        for (number, lane) in lanes.into_iter().enumerate() {
-            spawn(format!("dn-lane-{number}"), Some(lane.volume.clone()), Box::new(move || lane.run()))?;
-        }
-        for upkeep in upkeeps {
-            spawn("dn-upkeep".into(), Some(upkeep.volume.clone()), Box::new(move || upkeep.run()))?;
-        }
-        for scanner in scanners {
-            spawn("dn-scan".into(), Some(scanner.volume.clone()), Box::new(move || scanner.run()))?;
-        }
-        let watched = store.shared.clone();
-        spawn("dn-watch".into(), None, Box::new(move || watchdog::run(&watched)))?;
-        if let Some(balancer) = balancer {
-            spawn("dn-balance".into(), None, Box::new(move || balancer.run()))?;
-        }
-        Ok(store)
+    /// Creates a store without threads. [`Store::open`], in the `startup` module, starts them.
+    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+        Self { shared, threads: Mutex::default() }
+    }
+
+    /// Returns the state that the store shares with its threads.
+    pub(crate) fn shared(&self) -> &Arc<Shared> {
+        &self.shared
+    }
+
+    /// Starts a thread that [`Store::close`] joins. `volume` is `None` if the thread works on all disk volumes.
+    pub(crate) fn spawn(
+        &self,
+        name: String,
+        volume: Option<Arc<DiskVolume>>,
+        work: impl FnOnce() + Send + 'static,
+    ) -> Result<(), Error> {
+        let thread = std::thread::Builder::new().name(name).spawn(work);
+        let thread = thread.map_err(|error| Error::internal(format!("no thread for the store: {error}")))?;
+        self.threads.lock().push((volume, thread));
+        Ok(())
     }
 
     /// Stores a whole block.
@@ -549,7 +390,7 @@ impl Store {
             let mut state = replica.state.lock();
             state.epoch = state.epoch.max(epoch);
             if state.members.is_empty() && is_empty {
-                state.members = crate::replica_state::members(members)?;
+                state.members = replica_state::members(members)?;
             }
             if matches!(state.phase, Phase::Open | Phase::Closing { told: false }) {
                 state.phase = Phase::Closing { told: true };
@@ -687,81 +528,4 @@ fn take_id<'a>(
         _ => Error::new(ErrorCode::InvalidBlock, format!("the id of block {block} was used before")),
     };
     Err(error)
-}
-
-/// See [`Store::delete`].
-pub(crate) fn delete(
-    shared: &Arc<Shared>,
-    container: ContainerId,
-    ranges: &[LocalRange],
-    transaction: u64,
-    done: impl FnOnce(Result<(), Error>) + Send + 'static,
-) {
-    // Neither may come to an end: then the replica is there again, with what was to be deleted.
-    let busy = |what: &str| {
-        let text = format!("the replica of container {container} is just {what}");
-        Err(Error::new(ErrorCode::Overloaded, text))
-    };
-    if shared.get(container).is_none() && shared.removals.lock().contains_key(&container) {
-        return done(busy("being removed"));
-    }
-    if shared.is_gone(container) {
-        return done(Ok(()));
-    }
-    let judge = || {
-        let ranges = joined(container, ranges)?;
-        let replica = shared.get_or_empty(container, 0, NewReplica::default())?;
-        let volume = shared.volume_of(&replica)?.clone();
-        Ok((replica, volume, ranges))
-    };
-    let (replica, volume, ranges) = match judge() {
-        Ok(judged) => judged,
-        Err(error) => return done(Err(error)),
-    };
-    let shared = shared.clone();
-    let told: Done = Box::new(move |outcome| {
-        if outcome.is_ok() {
-            shared.note_sparse(container);
-            shared.changes.replica(container);
-        }
-        done(outcome);
-    });
-    let mut state = replica.state.lock();
-    if state.leaving != Leaving::No || state.moving {
-        let what = if state.moving { "moving to another disk volume" } else { "being removed" };
-        drop(state);
-        return told(busy(what));
-    }
-    for range in &ranges {
-        state.delete_ids(range.first, range.count);
-    }
-    // ORDER: queued under the hold that spent the ids: a put of one of them is in the queue before it, or is not taken.
-    let queued = volume.small.push(Job::Delete { replica: replica.clone(), ranges, transaction, done: told });
-    drop(state);
-    if let Err(Refused(job, error)) = queued {
-        job.refuse(error);
-    }
-}
-
-/// Ranges in order, those that overlap or touch as one.
-fn joined(container: ContainerId, ranges: &[LocalRange]) -> Result<Vec<LocalRange>, Error> {
-    let mut sorted: Vec<LocalRange> = ranges.to_vec();
-    sorted.sort_unstable_by_key(|range| range.first);
-    let mut joined: Vec<LocalRange> = Vec::with_capacity(sorted.len());
-    for range in sorted {
-        let end = u64::from(range.first) + u64::from(range.count);
-        if range.count == 0 || end > 1 << LOCAL_BITS {
-            return Err(Error::invalid(format!(
-                "container {container}: blocks {}+{} are no range of local numbers",
-                range.first, range.count
-            )));
-        }
-        match joined.last_mut() {
-            Some(last) if last.first + last.count >= range.first => {
-                last.count = last.count.max(end as u32 - last.first);
-            }
-            _ => joined.push(range),
-        }
-    }
-    Ok(joined)
 }

@@ -7,8 +7,9 @@ use ozone_common::id::{BlockId, ContainerId};
 use ozone_common::{Error, ErrorCode};
 
 use super::{LocalRange, NewReplica, Store};
+use crate::format::manifest::Damage;
 use crate::replica::remove;
-use crate::replica_state::{Damage, Leaving, Phase};
+use crate::replica_state::{Leaving, Phase};
 
 /// A block of a CLOSED replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

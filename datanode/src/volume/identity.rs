@@ -13,7 +13,7 @@ use ozone_common::env::Env;
 use ozone_common::id::DiskVolumeId;
 use ozone_common::{Error, ErrorCode};
 
-use crate::store::Owner;
+use crate::types::Owner;
 
 const FILE: &str = "VOLUME";
 const HEAD: &str = "ozone-disk-volume 1";

@@ -45,8 +45,9 @@ use self::pressure::Pressure;
 use self::removed::Removed;
 use self::tasks::Todos;
 use self::write_queue::Queue;
+use crate::disk_error::{is_full, is_out_of_files};
 use crate::index::{self, Index};
-use crate::store::{Owner, VolumeConfig, VolumeReport};
+use crate::types::{Owner, VolumeConfig, VolumeReport};
 
 /// Opens the tables of an index in a folder, made where they are absent.
 pub(crate) type OpenIndex = dyn Fn(&Path) -> ozone_kvstore::Result<Arc<dyn ozone_kvstore::Store>> + Send + Sync;
@@ -358,26 +359,3 @@ const PROBE: &str = "probe";
 pub(crate) const REMOVED: &str = "removed-";
 /// What a flush of the index takes at least, some small files.
 const FLUSH_BYTES_MIN: u64 = 256 << 10;
-
-/// Whether an error says that the disk does not give what was written.
-pub(crate) fn is_unreadable(error: &io::Error) -> bool {
-    // Of a bad sector Linux says EIO to reads through its page cache, and ENODATA to direct ones; EILSEQ where the disk's own checksum is wrong.
-    use rustix::io::Errno;
-    [Errno::IO, Errno::NODATA, Errno::ILSEQ].iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
-}
-
-/// Whether a disk volume stays in use after an error of it, since that passes: the disk is full, or this process has too many files open.
-pub(crate) fn will_pass(error: &Error) -> bool {
-    matches!(error.code, ErrorCode::DiskFull | ErrorCode::Overloaded)
-}
-
-/// Whether an error says that this process, or the machine, has as many files open as it may.
-fn is_out_of_files(error: &io::Error) -> bool {
-    let code = error.raw_os_error();
-    [rustix::io::Errno::MFILE, rustix::io::Errno::NFILE].iter().any(|errno| code == Some(errno.raw_os_error()))
-}
-
-/// Whether an error says that there is no space, or none left for this user.
-pub(crate) fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
-}

@@ -12,7 +12,7 @@ use ozone_common::{Error, ErrorCode};
 use parking_lot::{Condvar, Mutex};
 
 use crate::replica_state::{OpenBlock, Replica};
-use crate::store::{Durability, LocalRange, Seal};
+use crate::types::{Durability, LocalRange, Seal};
 
 /// LIMIT: jobs waiting in one queue.
 const JOBS_MAX: usize = 1 << 15;

@@ -5,7 +5,7 @@ use ozone_common::ErrorCode;
 use ozone_common::checksum::windows;
 
 use super::fixture::{World, answer, block, code, container, content, outcome};
-use crate::replica_state::Damage;
+use crate::format::manifest::Damage;
 use crate::store::{BlockPage, Durability, NewReplica, OpenBlock, PutSmall, Read, ReplicaState, Standing, StoredBlock};
 
 /// A closed replica of container 1 with blocks of all kinds.

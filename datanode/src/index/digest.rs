@@ -1,0 +1,38 @@
+//! Computes a replica's digest from a snapshot of the index.
+
+use std::sync::Arc;
+
+use ozone_common::Error;
+use ozone_common::id::BlockId;
+
+use super::Index;
+use super::edit::item;
+use crate::format::digest::Digest;
+use crate::replica_state::Replica;
+
+/// Computes the digest of a replica from the index; deletes meanwhile are counted.
+///
+/// # Errors
+/// `VolumeFailed`.
+pub(crate) fn make_digest(index: &Index, replica: &Arc<Replica>) -> Result<(), Error> {
+    let mut edit = index.edit();
+    edit.begin_digest(replica);
+    // ORDER: within the edit, so that each change is either in the snapshot or collected.
+    let snapshot = index.store().snapshot();
+    drop(edit);
+    let mut digest = Digest::default();
+    index.visit_blocks(&*snapshot, replica.id, |block, row| {
+        if row.is_final {
+            digest.add_block(item(block, &row));
+        }
+        Ok(())
+    })?;
+    index.visit_tombstones(&*snapshot, replica.id, |first, count| {
+        let blocks = (0..u64::from(count)).filter_map(|i| BlockId::new(first.get() + i));
+        blocks.for_each(|block| digest.add_tombstone(block));
+    })?;
+    drop(snapshot);
+    let mut edit = index.edit();
+    edit.end_digest(replica, digest);
+    edit.commit()
+}

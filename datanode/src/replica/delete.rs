@@ -1,0 +1,88 @@
+//! Deletes blocks: validates the ranges and queues their tombstones for the segment writer.
+
+use std::sync::Arc;
+
+use ozone_common::id::{ContainerId, LOCAL_BITS};
+use ozone_common::{Error, ErrorCode};
+
+use super::registry::Shared;
+use crate::replica_state::Leaving;
+use crate::types::{LocalRange, NewReplica};
+use crate::volume::write_queue::{Done, Job, Refused};
+
+/// Queues the deletion of block ranges. [`crate::store::Store::delete`] documents the guarantees and errors.
+pub(crate) fn delete(
+    shared: &Arc<Shared>,
+    container: ContainerId,
+    ranges: &[LocalRange],
+    transaction: u64,
+    done: impl FnOnce(Result<(), Error>) + Send + 'static,
+) {
+    // Neither may come to an end: then the replica is there again, with what was to be deleted.
+    let busy = |what: &str| {
+        let text = format!("the replica of container {container} is just {what}");
+        Err(Error::new(ErrorCode::Overloaded, text))
+    };
+    if shared.get(container).is_none() && shared.removals.lock().contains_key(&container) {
+        return done(busy("being removed"));
+    }
+    if shared.is_gone(container) {
+        return done(Ok(()));
+    }
+    let judge = || {
+        let ranges = joined(container, ranges)?;
+        let replica = shared.get_or_empty(container, 0, NewReplica::default())?;
+        let volume = shared.volume_of(&replica)?.clone();
+        Ok((replica, volume, ranges))
+    };
+    let (replica, volume, ranges) = match judge() {
+        Ok(judged) => judged,
+        Err(error) => return done(Err(error)),
+    };
+    let shared = shared.clone();
+    let told: Done = Box::new(move |outcome| {
+        if outcome.is_ok() {
+            shared.note_sparse(container);
+            shared.changes.replica(container);
+        }
+        done(outcome);
+    });
+    let mut state = replica.state.lock();
+    if state.leaving != Leaving::No || state.moving {
+        let what = if state.moving { "moving to another disk volume" } else { "being removed" };
+        drop(state);
+        return told(busy(what));
+    }
+    for range in &ranges {
+        state.delete_ids(range.first, range.count);
+    }
+    // ORDER: queued under the hold that spent the ids: a put of one of them is in the queue before it, or is not taken.
+    let queued = volume.small.push(Job::Delete { replica: replica.clone(), ranges, transaction, done: told });
+    drop(state);
+    if let Err(Refused(job, error)) = queued {
+        job.refuse(error);
+    }
+}
+
+/// Ranges in order, those that overlap or touch as one.
+fn joined(container: ContainerId, ranges: &[LocalRange]) -> Result<Vec<LocalRange>, Error> {
+    let mut sorted: Vec<LocalRange> = ranges.to_vec();
+    sorted.sort_unstable_by_key(|range| range.first);
+    let mut joined: Vec<LocalRange> = Vec::with_capacity(sorted.len());
+    for range in sorted {
+        let end = u64::from(range.first) + u64::from(range.count);
+        if range.count == 0 || end > 1 << LOCAL_BITS {
+            return Err(Error::invalid(format!(
+                "container {container}: blocks {}+{} are no range of local numbers",
+                range.first, range.count
+            )));
+        }
+        match joined.last_mut() {
+            Some(last) if last.first + last.count >= range.first => {
+                last.count = last.count.max(end as u32 - last.first);
+            }
+            _ => joined.push(range),
+        }
+    }
+    Ok(joined)
+}
