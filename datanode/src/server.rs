@@ -22,7 +22,7 @@ use crate::replication::{Copier, Decoder};
 use crate::service::access::Access;
 use crate::service::data::DataService;
 use crate::store::{Options, Owner, Store, VolumeConfig};
-use crate::throttle::{Foreground, Pace};
+use crate::throttle::{BandwidthLimiter, Foreground};
 use crate::together;
 use crate::volume::VolumeFolder;
 
@@ -84,7 +84,7 @@ pub async fn start(config: Config, secret: ClusterSecret, env: Env, shutdown: Ca
 
     let tasks = TaskTracker::new();
     let foreground = Arc::new(Foreground::new(Instant::now()));
-    let pace = || Pace::new(config.copy_bandwidth, foreground.clone());
+    let pace = || BandwidthLimiter::new(config.copy_bandwidth.get()).yielding_to(foreground.clone());
     let copier = Copier::new(store.clone(), (secret.cluster, datanode), secret.token_key(), env.clone(), pace());
     let copier = Arc::new(copier);
     let decoder = Decoder::new(copier.clone(), config.scm_addresses.clone(), secret.clone(), env.clone())?;

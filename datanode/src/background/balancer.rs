@@ -11,9 +11,9 @@ use std::time::Duration;
 use ozone_common::id::ContainerId;
 use ozone_common::media::Media;
 
-use super::pace::Pace;
 use crate::replica::registry::Shared;
 use crate::replica::relocate;
+use crate::throttle::BandwidthLimiter;
 use crate::volume::DiskVolume;
 
 /// How often it is looked whether there is something to do.
@@ -66,14 +66,14 @@ fn plan(volumes: &[Space], replicas: &[Movable], threshold: f64) -> Option<(Cont
 /// See the module.
 pub(crate) struct Balancer {
     shared: Arc<Shared>,
-    pace: Pace,
+    pace: BandwidthLimiter,
     /// What could not be moved, for whatever reason: all others have their turn before it.
     passed_over: BTreeSet<ContainerId>,
 }
 
 impl Balancer {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        let pace = Pace::new(shared.options.balancer_bandwidth);
+        let pace = BandwidthLimiter::new(shared.options.balancer_bandwidth);
         Self { shared, pace, passed_over: BTreeSet::new() }
     }
 
@@ -129,7 +129,7 @@ impl Balancer {
             return false;
         };
         let target = shared.volumes().find(|volume| volume.number == target);
-        let mut pace = |bytes| pace.rest(shared, bytes);
+        let mut pace = |bytes| pace.pause_after(bytes).is_some_and(|pause| shared.pause(pause));
         let found = shared.get(container).zip(target);
         let is_copied = found.is_some_and(|(replica, target)| relocate::begin(shared, &replica, target, &mut pace));
         if !is_copied {

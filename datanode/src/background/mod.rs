@@ -3,6 +3,5 @@
 pub(crate) mod balancer;
 mod compaction;
 pub(crate) mod maintenance;
-mod pace;
 pub(crate) mod scanner;
 pub(crate) mod watchdog;

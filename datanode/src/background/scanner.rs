@@ -14,13 +14,13 @@ use std::time::Duration;
 
 use ozone_common::Error;
 
-use super::pace::Pace;
 use crate::disk_error::will_pass;
 use crate::format::manifest::Damage;
 use crate::replica::registry::Shared;
 use crate::replica_state::{Leaving, Phase, Replica};
 use crate::segment::read::Source;
 use crate::segment::verify::{Checker, Depth};
+use crate::throttle::BandwidthLimiter;
 use crate::volume::DiskVolume;
 
 /// How often it is looked whether there is something to do.
@@ -76,7 +76,7 @@ pub(crate) struct Scanner {
     shared: Arc<Shared>,
     pub(crate) volume: Arc<DiskVolume>,
     rounds: [Round; 2],
-    pace: Pace,
+    pace: BandwidthLimiter,
 }
 
 impl Scanner {
@@ -94,7 +94,7 @@ impl Scanner {
         };
         let metadata = round(Depth::Header, "scanned-metadata", options.metadata_scan_interval_ms);
         let rounds = [metadata, round(Depth::All, "scanned", options.scan_interval_ms)];
-        let pace = Pace::new(options.scan_bandwidth);
+        let pace = BandwidthLimiter::new(options.scan_bandwidth);
         Self { shared, volume, rounds, pace }
     }
 
@@ -136,7 +136,7 @@ fn newest(shared: &Shared) -> u64 {
 }
 
 impl Round {
-    fn step(&mut self, shared: &Shared, volume: &DiskVolume, pace: &mut Pace) -> Result<bool, Error> {
+    fn step(&mut self, shared: &Shared, volume: &DiskVolume, pace: &mut BandwidthLimiter) -> Result<bool, Error> {
         let is_next = |replica: &Arc<Replica>| {
             let state = replica.state.lock();
             let closed = state.phase == Phase::Closed && state.leaving == Leaving::No && state.unhealthy.is_none();
@@ -177,7 +177,7 @@ impl Round {
         &mut self,
         shared: &Shared,
         volume: &DiskVolume,
-        pace: &mut Pace,
+        pace: &mut BandwidthLimiter,
         replica: &Replica,
     ) -> Result<bool, Error> {
         let counts = volume.index.settled(|| replica.totals.lock().counts);
@@ -186,7 +186,7 @@ impl Round {
         let mut pace = |bytes| {
             *read = read.saturating_add(bytes);
             metrics::counter!("ozone_datanode_scanned_bytes_total").increment(bytes);
-            pace.rest(shared, bytes)
+            pace.pause_after(bytes).is_some_and(|pause| shared.pause(pause))
         };
         let mut is_right = true;
         let is_whole = self.checker.replica(&source, &source, &mut pace, |block, offset| {

@@ -44,7 +44,7 @@ use tokio::sync::{Semaphore, oneshot};
 pub(crate) use self::degraded_read::Decoder;
 use self::source::Source;
 use crate::store::{LocalRange, NewReplica, Standing, Store};
-use crate::throttle::Pace;
+use crate::throttle::BandwidthLimiter;
 
 /// LIMIT: containers copied at a time: one for each disk volume, but at least and at most this many.
 const COPIES: [usize; 2] = [2, 16];
@@ -72,7 +72,7 @@ pub(crate) struct Copier {
     under_way: Mutex<BTreeSet<ContainerId>>,
     /// Filled with small blocks by this node, lately.
     packed: Mutex<VecDeque<ContainerId>>,
-    pace: Pace,
+    pace: BandwidthLimiter,
 }
 
 impl Copier {
@@ -82,7 +82,7 @@ impl Copier {
         (cluster, datanode): (ClusterId, DatanodeId),
         key: TokenKey,
         env: Env,
-        pace: Pace,
+        pace: BandwidthLimiter,
     ) -> Self {
         let mut id = [0; 16];
         env.rng.fill(&mut id);

@@ -192,7 +192,7 @@ impl Pieces<'_> {
             return Err(Error::new(ErrorCode::Corrupt, text));
         }
         if source.background {
-            source.copier.pace.take(data.len()).await;
+            source.copier.pace.acquire(data.len()).await;
         }
         Ok(Piece { offset: read.offset, crcs: read.crcs, data })
     }

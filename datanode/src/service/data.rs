@@ -33,7 +33,7 @@ use crate::config::Config;
 use crate::metrics::{Op, ServiceMetrics};
 use crate::replication::Decoder;
 use crate::store::{self, Durability, NewReplica, Seal, Store, Writer};
-use crate::throttle::{Foreground, Kind, Pace};
+use crate::throttle::{BandwidthLimiter, Foreground, Kind};
 
 /// LIMIT: reads of one connection that hold a piece in memory at a time.
 pub(super) const READS_PER_CONNECTION: usize = 8;
@@ -52,7 +52,7 @@ pub(crate) struct DataService {
     pub(super) decoder: Arc<Decoder>,
     pub(super) metrics: Arc<ServiceMetrics>,
     /// Of what other datanodes copy from here.
-    pub(super) pace: Arc<Pace>,
+    pub(super) pace: Arc<BandwidthLimiter>,
     /// Reads that go on beside their connections; they hold the store open.
     pub(super) tasks: TaskTracker,
     windows: Arc<Windows>,
@@ -88,7 +88,7 @@ impl DataService {
         store: Arc<Store>,
         access: Access,
         decoder: Decoder,
-        (pace, foreground): (Pace, Arc<Foreground>),
+        (pace, foreground): (BandwidthLimiter, Arc<Foreground>),
         config: &Config,
         tasks: TaskTracker,
     ) -> Self {

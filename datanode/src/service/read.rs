@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use super::data::{Answer, Connection, DataService, respond};
 use crate::metrics::ServiceMetrics;
 use crate::store::{Piece, Read, ReadPlan};
-use crate::throttle::{Kind, Pace};
+use crate::throttle::{BandwidthLimiter, Kind};
 
 /// LIMIT: pieces that a client's read gets in one turn at the disk: each change of threads costs as much as a piece.
 const PIECES_PER_TURN: u32 = 4;
@@ -34,7 +34,7 @@ struct Rest {
     reads: Arc<Semaphore>,
     metrics: Arc<ServiceMetrics>,
     /// Of a copy; clients have none.
-    pace: Option<Arc<Pace>>,
+    pace: Option<Arc<BandwidthLimiter>>,
 }
 
 impl DataService {
@@ -116,7 +116,7 @@ impl Rest {
                 Err(error) => Err(error),
             };
             if let (Some(pace), Ok(piece)) = (&self.pace, &piece) {
-                pace.take(piece.data.len()).await;
+                pace.acquire(piece.data.len()).await;
             }
             match piece {
                 Ok(piece) if piece.last => return finish(piece, self.answer, &self.metrics),

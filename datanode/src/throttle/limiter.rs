@@ -1,38 +1,95 @@
-//! How fast replicas are copied.
+//! Limits the bandwidth of background work: replication, scanning and disk balancing.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ozone_common::config::ByteSize;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::client_latency::Foreground;
 
-/// Bytes a second, over all copies in one direction; half of them while clients wait for it.
-pub(crate) struct Pace {
+/// A thread pauses only once it owes at least this much time.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+
+/// Gives each transfer a time slot in proportion to its size. Slots do not overlap.
+///
+/// Tasks share a limiter and call [`Self::acquire`] before a transfer. A thread owns its limiter and calls
+/// [`Self::pause_after`] after a transfer. Use only one of the two methods on a limiter.
+pub(crate) struct BandwidthLimiter {
     bytes_per_second: u64,
-    foreground: Arc<Foreground>,
+    foreground: Option<Arc<Foreground>>,
+    /// The end of the last slot.
     free_at: Mutex<Instant>,
+    /// The clock of [`Self::pause_after`]. Only pauses advance it.
+    paused_until: Instant,
 }
 
-impl Pace {
-    /// At most `bandwidth` bytes a second.
-    pub fn new(bandwidth: ByteSize, foreground: Arc<Foreground>) -> Self {
-        Self { bytes_per_second: bandwidth.get().max(1), foreground, free_at: Mutex::new(Instant::now()) }
+impl BandwidthLimiter {
+    /// Creates a limiter with a fixed rate.
+    pub(crate) fn new(bytes_per_second: u64) -> Self {
+        let (bytes_per_second, now) = (bytes_per_second.max(1), Instant::now());
+        Self { bytes_per_second, foreground: None, free_at: Mutex::new(now), paused_until: now }
     }
 
-    /// Returns once it is the turn of these bytes.
-    pub async fn take(&self, bytes: usize) {
+    /// Makes [`Self::acquire`] halve the rate while `foreground` reports that clients are slowed down.
+    pub(crate) fn yielding_to(self, foreground: Arc<Foreground>) -> Self {
+        Self { foreground: Some(foreground), ..self }
+    }
+
+    /// Waits until the slot for `bytes` begins.
+    pub(crate) async fn acquire(&self, bytes: usize) {
         let now = Instant::now();
-        self.foreground.copied(now);
-        let share = if self.foreground.is_slow(now) { 2.0 } else { 1.0 };
-        let due = {
-            let mut free_at = self.free_at.lock();
-            let due = (*free_at).max(now);
-            *free_at = due + Duration::from_secs_f64(share * bytes as f64 / self.bytes_per_second as f64);
-            due
-        };
-        tokio::time::sleep_until(due).await;
+        let mut cost = bytes as u64;
+        if let Some(foreground) = &self.foreground {
+            foreground.copied(now);
+            if foreground.is_slow(now) {
+                cost *= 2;
+            }
+        }
+        tokio::time::sleep_until(self.reserve(now, cost).start).await;
+    }
+
+    /// Counts `bytes` that were transferred, and returns how long the thread must pause, if at all.
+    ///
+    /// The time spent on I/O does not shorten the pauses, so a busy disk still gets idle time for client requests.
+    pub(crate) fn pause_after(&mut self, bytes: u64) -> Option<Duration> {
+        let end = self.reserve(self.paused_until, bytes).end;
+        let pause = end - self.paused_until;
+        if pause < PAUSE_MIN {
+            return None;
+        }
+        self.paused_until = end;
+        Some(pause)
+    }
+
+    /// Reserves the first free slot for `bytes` that begins at or after `now`.
+    fn reserve(&self, now: Instant, bytes: u64) -> Range<Instant> {
+        let mut free_at = self.free_at.lock();
+        let start = (*free_at).max(now);
+        *free_at = start + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
+        start..*free_at
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slots_are_consecutive_and_idle_time_earns_no_credit() {
+        let limiter = BandwidthLimiter::new(1000);
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        assert_eq!(limiter.reserve(at(0), 1000), at(0)..at(1));
+        assert_eq!(limiter.reserve(at(0), 2000), at(1)..at(3));
+        assert_eq!(limiter.reserve(at(10), 1000), at(10)..at(11));
+    }
+
+    #[test]
+    fn short_pauses_accumulate() {
+        let mut limiter = BandwidthLimiter::new(1000);
+        let pauses = [4, 4, 4, 4, 996].map(|bytes| limiter.pause_after(bytes).map(|pause| pause.as_millis()));
+        assert_eq!(pauses, [None, None, Some(12), None, Some(1000)]);
     }
 }

@@ -4,4 +4,4 @@ mod client_latency;
 mod limiter;
 
 pub(crate) use client_latency::{Foreground, Kind};
-pub(crate) use limiter::Pace;
+pub(crate) use limiter::BandwidthLimiter;
