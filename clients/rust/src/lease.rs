@@ -20,6 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt, StreamExt};
+use ozone_common::backoff::Backoff;
 use ozone_common::id::{BlockId, ClientId, ContainerId, LOCAL_MAX};
 use ozone_common::limits::SMALL_BLOCK_MAX;
 use ozone_common::replication::Replication;
@@ -37,7 +38,6 @@ use crate::context::CallContext;
 use crate::exclude::Excluded;
 use crate::locate::targets;
 use crate::placement::is_outage;
-use crate::retry::Backoff;
 
 /// A token that ends within this is not used to begin a block.
 const TOKEN_MARGIN_MS: u64 = 5_000;

@@ -25,7 +25,6 @@ pub mod memory;
 pub mod meta;
 mod placement;
 pub mod read;
-mod retry;
 pub mod scm;
 pub mod write;
 

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use ozone_common::backoff::Backoff;
 use ozone_common::checksum::crc32c;
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_proto::consensus::v1::{Group, GroupCommand};
@@ -12,7 +13,6 @@ use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::context::CallContext;
-use crate::retry::Backoff;
 
 /// How long a request about the OM's group looks for a member that has a leader.
 const LEADER_SEARCH_MAX: Duration = Duration::from_secs(2);

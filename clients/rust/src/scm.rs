@@ -1,5 +1,6 @@
 //! The container manager's operations, for the command line.
 
+use ozone_common::backoff::Backoff;
 use ozone_common::{Error, RetryClass};
 use ozone_proto::consensus::v1::{Group, GroupCommand};
 use ozone_proto::scm::v1::{self as scm, ScmRequest, ScmResponse, scm_request, scm_response};
@@ -7,7 +8,6 @@ use ozone_rpc::session::SessionClient;
 use prost::Message;
 
 use crate::context::CallContext;
-use crate::retry::Backoff;
 
 /// Calls to the container manager; made by [`crate::Client::scm`].
 #[derive(Clone)]

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use ozone_common::backoff::Backoff;
 use ozone_common::env::Env;
 use ozone_common::limits::RPC_MESSAGE_MAX;
 use ozone_common::peer::ClusterSecret;
@@ -19,7 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 
-use super::backoff::Backoff;
+use super::backoff::RECONNECT;
 use super::commands::Orders;
 use super::hub::{Hub, Listening};
 use super::register::Presence;
@@ -78,14 +79,14 @@ impl Reporter {
     pub async fn run(self: Arc<Self>, address: String, shutdown: CancellationToken) {
         let warnings = RateLimit::every_ms(30_000);
         let trying = async {
-            let mut backoff = Backoff::default();
+            let mut backoff = Backoff::new(RECONNECT);
             let started = Instant::now();
             loop {
                 self.metrics.attempts.increment(1);
                 let registered = AtomicBool::new(false);
                 let error = self.stream(&address, &registered).await;
                 if registered.into_inner() {
-                    backoff = Backoff::default();
+                    backoff = Backoff::new(RECONNECT);
                 }
                 // A cluster that starts as a whole: who comes up first waits for the others without a word.
                 let patient = error.code == ErrorCode::Unavailable && started.elapsed() < CONNECT_TIMEOUT * 3;
@@ -95,7 +96,7 @@ impl Reporter {
                     }
                     None => tracing::debug!(scm = address, %error, "heartbeat stream ended"),
                 }
-                tokio::time::sleep(backoff.next(&*self.env.rng)).await;
+                tokio::time::sleep(backoff.next_pause(None, &*self.env.rng)).await;
             }
         };
         shutdown.run_until_cancelled::<_>(trying).await;

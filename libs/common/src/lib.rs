@@ -5,6 +5,7 @@
 //! reads the time, draws random numbers or opens files that hold users' data.
 
 pub mod acl;
+pub mod backoff;
 pub mod buffers;
 pub mod checksum;
 pub mod config;

@@ -1,5 +1,6 @@
 //! Decides whether and when a block that could not be started is tried in another container.
 
+use ozone_common::backoff::Backoff;
 use ozone_common::id::ContainerId;
 use ozone_common::{Error, ErrorCode};
 use tokio::time::Instant;
@@ -8,7 +9,6 @@ use super::{Blame, blame};
 use crate::client::Client;
 use crate::context::CallContext;
 use crate::lease::BlockLease;
-use crate::retry::Backoff;
 
 /// LIMIT: containers that one block tries without a pause. A datanode's restart closes all its open containers, and the
 /// client can hold ids in each of them.
