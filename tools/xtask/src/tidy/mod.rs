@@ -4,6 +4,7 @@
 //! Each rule is a function from text to findings, so that its tests show it what it must refuse.
 
 mod edges;
+mod layers;
 mod lexer;
 mod licenses;
 mod sources;
@@ -63,6 +64,7 @@ pub fn run() -> Result<Vec<String>> {
                 findings.extend(sources::check_size(&path, bytes.len()));
                 if let Ok(text) = String::from_utf8(bytes) {
                     findings.extend(sources::check_file(&path, &text));
+                    findings.extend(layers::check_file(&path, &text));
                 }
             }
             // Removed but not yet committed, or a link to nowhere: nothing to check.
