@@ -1,4 +1,5 @@
-//! ACLs as headers and documents have them (S3 API Reference, "PutObjectAcl", "AccessControlPolicy"), and as the OM keeps them.
+//! Converts ACLs between request headers, XML documents and the OM's format (S3 API Reference, "PutObjectAcl",
+//! "AccessControlPolicy").
 
 use http::HeaderMap;
 use ozone_client::proto::om::v1 as om;
@@ -8,7 +9,7 @@ use crate::error::{S3Code, S3Error, S3Result};
 use crate::op::{required_text, write_owner};
 use crate::xml::{Writer, parse};
 
-/// Headers that give a permission.
+/// The `x-amz-grant-*` headers and the permission that each one grants.
 const GRANT_HEADERS: [(&str, Permission); 5] = [
     ("x-amz-grant-read", Permission::Read),
     ("x-amz-grant-write", Permission::Write),
@@ -17,17 +18,17 @@ const GRANT_HEADERS: [(&str, Permission); 5] = [
     ("x-amz-grant-full-control", Permission::FullControl),
 ];
 
-/// An ACL that a request asks for.
+/// The ACL that a request sets.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum AskedAcl {
-    /// By name.
+    /// A predefined ACL, such as `public-read`.
     Canned(Canned),
-    /// Entry by entry.
+    /// An explicit list of grants.
     Granted(Acl),
 }
 
 impl AskedAcl {
-    /// Written out: of what `owner` has, in a bucket of `bucket_owner`.
+    /// Returns the list of grants for a resource owned by `owner` in a bucket owned by `bucket_owner`.
     pub fn of(&self, owner: &str, bucket_owner: &str) -> Acl {
         match self {
             Self::Canned(canned) => canned.of(owner, bucket_owner),
@@ -35,7 +36,7 @@ impl AskedAcl {
         }
     }
 
-    /// Users that it names.
+    /// Returns the users named in explicit grants.
     pub fn users(&self) -> impl Iterator<Item = &str> {
         let grants = match self {
             Self::Canned(_) => &[][..],
@@ -48,17 +49,19 @@ impl AskedAcl {
     }
 }
 
-/// Reads `x-amz-acl` or the `x-amz-grant-…` headers; `None` where there are none.
+/// Parses `x-amz-acl` or the `x-amz-grant-*` headers. Returns `None` if the request has neither.
 ///
 /// # Errors
-/// `InvalidArgument`: a name or grantee that is none, a header that comes twice. `InvalidRequest`: both kinds at once.
+/// `InvalidArgument` for an unknown canned ACL, an invalid grantee or a repeated header. `InvalidRequest` if the
+/// request has both a canned ACL and grant headers.
 pub(crate) fn acl_from_headers(headers: &HeaderMap) -> S3Result<Option<AskedAcl>> {
     const CANNED: &str = "x-amz-acl";
     let canned = match required_text(headers, CANNED)? {
         None => None,
-        Some(name) => Some(Canned::parse(name).ok_or_else(|| {
-            S3Error::invalid_argument(CANNED, name.as_bytes(), "there is no canned ACL of this name")
-        })?),
+        Some(name) => Some(
+            Canned::parse(name)
+                .ok_or_else(|| S3Error::invalid_argument(CANNED, name.as_bytes(), "unknown canned ACL"))?,
+        ),
     };
     let mut grants = Vec::new();
     let mut any = false;
@@ -66,8 +69,9 @@ pub(crate) fn acl_from_headers(headers: &HeaderMap) -> S3Result<Option<AskedAcl>
         let Some(text) = required_text(headers, header)? else { continue };
         any = true;
         for grantee in text.split(',') {
-            let grantee = grantee_from_header(grantee.trim())
-                .ok_or_else(|| S3Error::invalid_argument(header, text.as_bytes(), "a grantee is id=… or uri=…"))?;
+            let grantee = grantee_from_header(grantee.trim()).ok_or_else(|| {
+                S3Error::invalid_argument(header, text.as_bytes(), "a grantee must be id=USER or uri=GROUP")
+            })?;
             grants.push(Grant { grantee, permission });
         }
     }
@@ -76,12 +80,13 @@ pub(crate) fn acl_from_headers(headers: &HeaderMap) -> S3Result<Option<AskedAcl>
         (Some(canned), false) => Ok(Some(AskedAcl::Canned(canned))),
         (None, true) => checked(grants).map(|acl| Some(AskedAcl::Granted(acl))),
         (Some(_), true) => {
-            Err(S3Error::new(S3Code::InvalidRequest, "a canned ACL and grants together are not possible"))
+            Err(S3Error::new(S3Code::InvalidRequest, "specifying both a canned ACL and grant headers is not allowed"))
         }
     }
 }
 
-/// `id="alice"`, `uri="http://…"`. Addresses of electronic mail name nobody here, as in S3 by now.
+/// Parses a grantee such as `id="alice"` or `uri="http://…"`. Email grantees are not supported; S3 has discontinued
+/// them too.
 fn grantee_from_header(text: &str) -> Option<Grantee> {
     let (kind, name) = text.split_once('=')?;
     let name = name.trim().trim_matches('"');
@@ -94,16 +99,17 @@ fn grantee_from_header(text: &str) -> Option<Grantee> {
 
 fn checked(grants: Vec<Grant>) -> S3Result<Acl> {
     if grants.len() > GRANTS_MAX {
-        let message = format!("an ACL of {} grants; {GRANTS_MAX} are the most", grants.len());
+        let message = format!("the ACL has {} grants, which exceeds the maximum of {GRANTS_MAX}", grants.len());
         return Err(S3Error::new(S3Code::InvalidArgument, message));
     }
     Ok(Acl { grants })
 }
 
-/// Reads a document `AccessControlPolicy`. Who owns what does not change by it: it must name the owner that there is, or none.
+/// Parses an `AccessControlPolicy` document. The document cannot change ownership, so it must name the current owner or
+/// no owner.
 ///
 /// # Errors
-/// `MalformedACLError`, `InvalidArgument`; `AccessDenied` where it names another owner.
+/// `MalformedACLError` or `InvalidArgument` if the document is invalid. `AccessDenied` if it names a different owner.
 pub(crate) fn acl_from_document(bytes: &[u8], owner: &str) -> S3Result<AskedAcl> {
     let malformed = |message: &'static str| S3Error::new(S3Code::MalformedACLError, message);
     let root =
@@ -113,24 +119,24 @@ pub(crate) fn acl_from_document(bytes: &[u8], owner: &str) -> S3Result<AskedAcl>
     {
         return Err(S3Code::AccessDenied.into());
     }
-    let list = root.all("AccessControlList").next().ok_or_else(|| malformed("AccessControlList is needed"))?;
+    let list = root.all("AccessControlList").next().ok_or_else(|| malformed("AccessControlList is required"))?;
     let mut grants = Vec::new();
     for grant in list.all("Grant") {
-        let grantee = grant.all("Grantee").next().ok_or_else(|| malformed("a grant without a grantee"))?;
+        let grantee = grant.all("Grantee").next().ok_or_else(|| malformed("a Grant has no Grantee"))?;
         let grantee = match (grantee.get("ID")?, grantee.get("URI")?) {
             (Some(id), None) if !id.is_empty() => Grantee::User(id.to_owned()),
             (None, Some(uri)) => Grantee::group(uri.trim())
-                .ok_or_else(|| S3Error::invalid_argument("URI", uri.as_bytes(), "there is no group of this URI"))?,
-            _ => return Err(S3Error::new(S3Code::InvalidArgument, "a grantee has either an ID or a URI")),
+                .ok_or_else(|| S3Error::invalid_argument("URI", uri.as_bytes(), "unknown group URI"))?,
+            _ => return Err(S3Error::new(S3Code::InvalidArgument, "a Grantee must have either an ID or a URI")),
         };
         let permission = grant.require("Permission")?.trim();
-        let permission = Permission::parse(permission).ok_or_else(|| malformed("the permission is none"))?;
+        let permission = Permission::parse(permission).ok_or_else(|| malformed("unknown Permission in a Grant"))?;
         grants.push(Grant { grantee, permission });
     }
     checked(grants).map(AskedAcl::Granted)
 }
 
-/// Writes the content of a document `AccessControlPolicy`; without a list the owner has everything.
+/// Writes the content of an `AccessControlPolicy` document. If `acl` is `None`, the owner has full control.
 pub(crate) fn write_acl(out: &mut Writer, owner: &str, acl: Option<&Acl>) {
     let private;
     let acl = match acl {
@@ -142,7 +148,7 @@ pub(crate) fn write_acl(out: &mut Writer, owner: &str, acl: Option<&Acl>) {
     };
     write_owner(out, "Owner", owner);
     out.element("AccessControlList", |out| {
-        // Groups come first, as clients know it; the order means nothing.
+        // Clients expect groups first. The order does not affect authorization.
         let (groups, users): (Vec<&Grant>, Vec<&Grant>) =
             acl.grants.iter().partition(|grant| grant.grantee.uri().is_some());
         for Grant { grantee, permission } in groups.into_iter().chain(users) {
@@ -160,7 +166,7 @@ pub(crate) fn write_acl(out: &mut Writer, owner: &str, acl: Option<&Acl>) {
     });
 }
 
-/// An ACL as the OM keeps it.
+/// Converts an ACL to the OM's format.
 pub(crate) fn acl_to_om(acl: &Acl) -> om::S3Acl {
     let grant = |grant: &Grant| om::S3Grant {
         grantee: match &grant.grantee {
@@ -184,7 +190,7 @@ pub(crate) fn acl_to_om(acl: &Acl) -> om::S3Acl {
     om::S3Acl { grants: acl.grants.iter().map(grant).collect() }
 }
 
-/// The reverse. What this version does not know gives nothing.
+/// Converts an ACL from the OM's format. Drops grants whose grantee or permission is unknown to this version.
 pub(crate) fn acl_from_om(acl: &om::S3Acl) -> Acl {
     let grant = |grant: &om::S3Grant| {
         let grantee = match grant.grantee() {

@@ -1,10 +1,12 @@
-//! Which action of policies each operation is. Every operation stands here: a new one does not compile before it says what it needs.
+//! Maps each S3 operation to the policy action that it requires. The match is exhaustive, so a new operation does not
+//! compile until it has an action.
 
 use ozone_iam::Action;
 
 use crate::route::Op;
 
-/// The action on what a request names (S3 API Reference, "Permissions" of each operation). `version`: it names a version.
+/// Returns the action that `op` performs on the request's bucket or object (S3 API Reference, "Permissions" of each
+/// operation). `has_version_id` is true if the request names an object version.
 pub(crate) fn action(op: Op, version: bool) -> Action {
     use Action as A;
     let of = |latest, named| if version { named } else { latest };
@@ -73,7 +75,8 @@ pub(crate) fn action(op: Op, version: bool) -> Action {
     }
 }
 
-/// Whether the operation finds the object and has that judged: what it looks up is what it answers, however often the object is replaced meanwhile.
+/// Returns whether the operation looks up the object and authorizes the request against the result. The response then
+/// describes the same object that was authorized, even if the key is overwritten concurrently.
 pub(crate) const fn reads_object(op: Op) -> bool {
     matches!(
         op,
@@ -87,7 +90,8 @@ pub(crate) const fn reads_object(op: Op) -> bool {
     )
 }
 
-/// Whether what is asked only shows in the body, so that the operation has it judged when that is read.
+/// Returns whether authorization depends on the request body. Such an operation authorizes the request after it has
+/// read the body.
 pub(crate) const fn shows_in_body(op: Op) -> bool {
     matches!(
         op,

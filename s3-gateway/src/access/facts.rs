@@ -1,4 +1,5 @@
-//! What a request says, as conditions of policies ask it. Each key is answered from one place, and headers only where the key is that header.
+//! Supplies the values of policy condition keys for a request. Each key has exactly one source, and a header is used
+//! only for a key that is defined as that header.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -9,25 +10,26 @@ use ozone_iam::{Facts, Key};
 use crate::object_meta;
 use crate::op::{Request, copy_source_name};
 
-/// A request, and what is asked about.
+/// A request and its target resource, against which policy conditions are evaluated.
 #[derive(Clone, Copy)]
 pub(crate) struct Asked<'a> {
     pub request: &'a Request,
-    /// UTC.
+    /// The current time, in milliseconds since the Unix epoch.
     pub now_ms: u64,
-    /// Whose the bucket is.
+    /// The bucket owner.
     pub owner: &'a str,
-    /// Tags of the object, where it was looked up.
+    /// The object's current tags, if the object was looked up.
     pub existing: Option<&'a HashMap<String, String>>,
-    /// In place of the parameter `prefix`: of the question whether somebody may know that there is no such key.
+    /// Overrides the `prefix` parameter. Used to check whether the requester may learn that a key does not exist.
     pub prefix: Option<&'a [u8]>,
-    /// In place of the parameter `versionId`: of what a document or a header names. Empty = the latest.
+    /// Overrides the `versionId` parameter with a version named in the body or a header. Empty means the latest
+    /// version.
     pub version: Option<&'a str>,
 }
 
 impl Asked<'_> {
     fn header(&self, name: &str) -> Vec<Cow<'_, str>> {
-        // A header that comes twice says both.
+        // A repeated header contributes all of its values.
         self.request.headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes())).collect()
     }
 
@@ -35,11 +37,11 @@ impl Asked<'_> {
         self.request.query.bytes(name).map(String::from_utf8_lossy).into_iter().collect()
     }
 
-    /// The tags that the request sets.
+    /// Returns the tags that the request sets.
     fn tags(&self) -> Cow<'_, HashMap<String, String>> {
         match &self.request.tags {
             Some(tags) => Cow::Borrowed(tags),
-            // What cannot be read is refused by the operation.
+            // The operation itself rejects tags that cannot be parsed.
             None => Cow::Owned(object_meta::tags(&self.request.headers).unwrap_or_default()),
         }
     }
@@ -82,7 +84,7 @@ impl Facts for Asked<'_> {
                 None => Vec::new(),
             },
             Key::LocationConstraint => Vec::new(),
-            // As the operation reads it, not as it is spelled.
+            // Use the decoded source that the operation copies, so that a different encoding cannot bypass a condition.
             Key::Header("x-amz-copy-source") => copy_source_name(&self.request.headers)
                 .map(|name| String::from_utf8_lossy(&name).into_owned().into())
                 .into_iter()

@@ -1,4 +1,5 @@
-//! Who may do what: a request and its bucket's rules, as the judge (`ozone-iam`) is asked about them. The judging itself, and what an object says, is in `op/admit.rs`.
+//! Inputs to S3 authorization: converts a request and its bucket's access settings to the types that `ozone-iam`
+//! evaluates. `op/authorize.rs` runs the evaluation and adds the object's own owner, ACL and tags.
 
 mod acl;
 mod action;
@@ -12,23 +13,25 @@ pub(crate) use self::acl::{AskedAcl, acl_from_document, acl_from_headers, acl_fr
 pub(crate) use self::action::{action, reads_object, shows_in_body};
 pub(crate) use self::facts::Asked;
 
-/// A policy that no later version of this program can misread: where one cannot be read, nobody may do anything but replace it.
+/// A policy that denies everything. It stands in for a bucket policy that cannot be parsed, so that the only possible
+/// operation is to replace that policy. It is simple enough that no later version can misread it.
 const CLOSED: &str = r#"{"Statement": {"Effect": "Deny", "Principal": "*", "Action": "*", "Resource": "*"}}"#;
 
-/// What a bucket says about access to it.
+/// A bucket's access control settings.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Access {
-    /// Its policy.
+    /// The bucket policy, if one is set.
     pub policy: Option<Policy>,
-    /// Its ACL, where one was set.
+    /// The bucket ACL, if one is set.
     pub acl: Option<Acl>,
-    /// `None` where it was taken away.
+    /// The public access block. `None` if it was deleted.
     pub block: Option<Block>,
-    /// `None` where the controls were taken away: then objects are their writers'.
+    /// The ownership controls. `None` if they were deleted, in which case the writer of an object owns it.
     pub controls: Option<Ownership>,
 }
 
-/// Where nothing was ever set, that is what S3 makes new buckets with: no ACLs, and everything public blocked. So buckets that were not made over S3 are closed too.
+/// The defaults are those of a new S3 bucket: ACLs are disabled and all public access is blocked. Buckets that were not
+/// created through S3 are therefore private too.
 impl Default for Access {
     fn default() -> Self {
         let block = Block { block_acls: true, ignore_acls: true, block_policy: true, restrict: true };
@@ -37,22 +40,23 @@ impl Default for Access {
 }
 
 impl Access {
-    /// Takes the bucket's policy. One that this version cannot read closes the bucket, and can still be replaced.
+    /// Parses and sets the bucket policy. A policy that this version cannot parse denies all access to the bucket, but
+    /// can still be replaced.
     pub fn set_policy(&mut self, bucket: &str, document: &[u8]) {
         let text = String::from_utf8_lossy(document);
         let policy = Policy::of_bucket(&text, bucket).unwrap_or_else(|error| {
-            tracing::error!(bucket, %error, "a bucket's policy is not understood: nobody may use the bucket");
-            Policy::of_bucket(CLOSED, bucket).expect("it is a policy")
+            tracing::error!(bucket, %error, "failed to parse bucket policy; denying access until it is replaced");
+            Policy::of_bucket(CLOSED, bucket).expect("the deny-all policy is valid")
         });
         self.policy = Some(policy);
     }
 
-    /// Takes its ACL.
+    /// Sets the bucket ACL.
     pub fn set_acl(&mut self, acl: &om::S3Acl) {
         self.acl = Some(acl_from_om(acl));
     }
 
-    /// Takes its public access block.
+    /// Sets or removes the public access block.
     pub fn set_block(&mut self, block: &om::PublicAccessBlock) {
         self.block = (!block.removed).then_some(Block {
             block_acls: block.block_public_acls,
@@ -62,7 +66,7 @@ impl Access {
         });
     }
 
-    /// Takes its ownership controls.
+    /// Sets or removes the ownership controls.
     pub fn set_ownership(&mut self, controls: &om::OwnershipControls) {
         self.controls = match controls.ownership() {
             om::ObjectOwnership::BucketOwnerEnforced => Some(Ownership::BucketOwnerEnforced),
@@ -72,7 +76,7 @@ impl Access {
         };
     }
 
-    /// As the judge takes it, of a bucket of `owner`.
+    /// Returns the settings in the form that `ozone-iam` evaluates, for a bucket owned by `owner`.
     pub fn rules<'a>(&'a self, owner: &'a str) -> Bucket<'a> {
         Bucket {
             owner,
@@ -85,7 +89,7 @@ impl Access {
     }
 }
 
-/// The setting of a bucket's block.
+/// Encodes a public access block as an OM bucket setting. `None` records that the block was deleted.
 pub(crate) fn block_setting(block: Option<Block>) -> om::Setting {
     let document = match block {
         None => om::PublicAccessBlock { removed: true, ..Default::default() },
@@ -100,7 +104,7 @@ pub(crate) fn block_setting(block: Option<Block>) -> om::Setting {
     setting(SettingKind::PublicAccessBlock, &document)
 }
 
-/// The setting of a bucket's ownership controls.
+/// Encodes ownership controls as an OM bucket setting. `None` records that the controls were deleted.
 pub(crate) fn ownership_setting(ownership: Option<Ownership>) -> om::Setting {
     let ownership = match ownership {
         None => om::ObjectOwnership::Removed,
@@ -111,7 +115,7 @@ pub(crate) fn ownership_setting(ownership: Option<Ownership>) -> om::Setting {
     setting(SettingKind::OwnershipControls, &om::OwnershipControls { ownership: ownership as i32 })
 }
 
-/// The setting of a bucket's ACL.
+/// Encodes a bucket ACL as an OM bucket setting.
 pub(crate) fn acl_setting(acl: &Acl) -> om::Setting {
     setting(SettingKind::Acl, &acl_to_om(acl))
 }

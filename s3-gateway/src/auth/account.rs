@@ -1,4 +1,4 @@
-//! What the cluster says of a user besides the secret: where their buckets are, and what they may do there.
+//! A user's account as the OM reports it: the volume that holds their buckets, and their permissions.
 
 use std::sync::Arc;
 
@@ -6,33 +6,34 @@ use ozone_client::proto::om::v1::{Secret, TenantRole};
 use ozone_common::name::S3_VOLUME;
 use ozone_iam::Policy;
 
-/// A policy that no later version of this program can misread: where one cannot be read, whoever has it may do nothing.
+/// A policy that denies everything. It stands in for an identity policy that cannot be parsed, and is simple enough
+/// that no later version can misread it.
 const CLOSED: &str = r#"{"Statement": {"Effect": "Deny", "Action": "*", "Resource": "*"}}"#;
 
-/// See the module.
+/// A user's name, volume, roles and identity policies.
 #[derive(Debug)]
 pub(crate) struct Account {
-    /// Their name, as the OM knows it; empty = nobody known.
+    /// The user's name in the OM. Empty for the anonymous user.
     pub user: Arc<str>,
-    /// They are an admin of the cluster.
+    /// Whether the user is a cluster admin.
     pub is_admin: bool,
-    /// The volume of their buckets: that of their tenant, or S3's.
+    /// The volume of the user's buckets: their tenant's volume, or the default S3 volume.
     pub volume: Arc<str>,
-    /// They may do in that volume what owners may.
+    /// Whether the user has owner permissions throughout that volume.
     pub is_tenant_admin: bool,
-    /// What they and their groups were given; `None` = the rights of an account.
+    /// The policies attached to the user and their groups. `None` means the default permissions of an account.
     pub policies: Option<Vec<Policy>>,
-    /// The same as it was read.
+    /// The source text of `policies`, kept to detect changes without parsing again.
     documents: Vec<String>,
 }
 
 impl Account {
-    /// Of whoever does not say who they are.
+    /// Returns the account of the anonymous user.
     pub fn nobody() -> Self {
         Self::new("", false)
     }
 
-    /// One without tenant and policies.
+    /// Creates an account without a tenant or policies.
     pub fn new(user: &str, is_admin: bool) -> Self {
         Self {
             user: user.into(),
@@ -44,17 +45,17 @@ impl Account {
         }
     }
 
-    /// Their name without the tenant's.
+    /// Returns the user's name without the tenant prefix.
     pub fn name(&self) -> &str {
         self.user.strip_prefix(&*self.volume).and_then(|name| name.strip_prefix('$')).unwrap_or(&self.user)
     }
 
-    /// What ARNs call their account: users of a tenant share one, all others are one each.
+    /// Returns the account ID used in ARNs. The users of a tenant share one ID; every other user has their own.
     pub fn id(&self) -> &str {
         if self.name().len() < self.user.len() { &self.volume } else { &self.user }
     }
 
-    /// As policies call them.
+    /// Returns the ARN that identifies the user in policies.
     pub fn arn(&self) -> String {
         match self.name() {
             name if name.len() < self.user.len() => format!("arn:aws:iam::{}:user/{name}", self.id()),
@@ -62,7 +63,7 @@ impl Account {
         }
     }
 
-    /// Takes the OM's answer; the account as it was before, where nothing is new.
+    /// Builds an account from the OM's response. Reuses `previous` if nothing has changed.
     pub fn read(found: &Secret, before: Option<&Arc<Self>>) -> Arc<Self> {
         let volume = if found.tenant.is_empty() { S3_VOLUME } else { &found.tenant };
         let is_tenant_admin = matches!(found.role(), TenantRole::TenantAdmin | TenantRole::TenantDelegatedAdmin);
@@ -75,11 +76,11 @@ impl Account {
         }
         let read = |document: &String| {
             Policy::of_identity(document).unwrap_or_else(|error| {
-                tracing::error!(user = found.user, %error, "a user's policy is not understood: they may do nothing");
-                Policy::of_identity(CLOSED).expect("it is a policy")
+                tracing::error!(user = found.user, %error, "failed to parse identity policy; denying all access");
+                Policy::of_identity(CLOSED).expect("the deny-all policy is valid")
             })
         };
-        // Whom another vouches for has no account: without policies they have nothing.
+        // A federated user has no secret key and no default permissions, so without policies they have no access.
         let is_account = found.policies.is_empty() && !found.secret_key.is_empty();
         Arc::new(Self {
             user: found.user.as_str().into(),
@@ -106,7 +107,7 @@ mod tests {
         assert!(Arc::ptr_eq(&plain, &Account::read(&found, Some(&plain))));
         let account = Account::read(&given, Some(&plain));
         let expected = [&policy, CLOSED].map(|text| Policy::of_identity(text).unwrap());
-        assert_eq!(account.policies.as_deref(), Some(&expected[..]), "one that cannot be read gives nothing");
+        assert_eq!(account.policies.as_deref(), Some(&expected[..]), "an unparsable policy denies everything");
         let of_tenant = Secret { tenant: "acme".into(), role: TenantRole::TenantAdmin as i32, ..found.clone() };
         let account = Account::read(&of_tenant, Some(&plain));
         assert!(*account.volume == *"acme" && account.is_tenant_admin && !account.is_admin);

@@ -1,5 +1,5 @@
-//! Every row of the router in every form of signature, over the wire, by somebody who has the owner's access key but not the secret.
-//! Browser forms have one operation, and their forgeries are tested beside it.
+//! Sends forged requests for every route and every signature type over a real connection. The forger knows the owner's
+//! access key but not the secret. Forged POST forms are tested with their operation, `PostObject`.
 
 use super::test_signer::{ACCESS_KEY, DATE, NOW_MS, SCOPE, SECRET, authorization, sha256};
 use crate::connection_test::{Answer, Call, Server, call};
@@ -10,10 +10,10 @@ const DENIED: &[&str] = &["AccessDenied"];
 const AMBIGUOUS: &[&str] = &["InvalidArgument"];
 const BAD_TOKEN: &[&str] = &["InvalidToken"];
 const UNSUPPORTED: &[&str] = &["InvalidRequest"];
-/// Version 2 refuses parameters that it does not sign before it looks at the signature.
+/// Signature Version 2 rejects unsigned parameters before it checks the signature.
 const MISMATCH_OR_DENIED: &[&str] = &["SignatureDoesNotMatch", "AccessDenied"];
 
-/// Forgeries of a request, each with the status and the codes that it may get.
+/// Returns forged variants of a request, each with the expected status and the acceptable error codes.
 fn forgeries(plain: &Call) -> [(Call, u16, &'static [&'static str]); 11] {
     let (signed, signature) = plain.signature();
     let guess = "0".repeat(64);
@@ -29,14 +29,14 @@ fn forgeries(plain: &Call) -> [(Call, u16, &'static [&'static str]); 11] {
     [
         (plain.clone().header("authorization", &wrong), 403, MISMATCH),
         (with(&url_4), 403, MISMATCH),
-        // Version 2 has no signed chunks.
+        // Signature Version 2 does not support signed chunks.
         (with(&url_2).header("x-amz-content-sha256", "UNSIGNED-PAYLOAD"), 403, MISMATCH_OR_DENIED),
-        // A request that was overheard, with something added.
+        // A captured request, replayed with an added header or parameter.
         (plain.clone().header("authorization", &right).header("x-amz-acl", "public-read"), 403, DENIED),
         (with("versionId=null").header("authorization", &right), 403, MISMATCH),
         (with(&url_4).header("authorization", &right), 400, AMBIGUOUS),
         (with(&url_2).header("authorization", &right), 400, AMBIGUOUS),
-        // Temporary credentials that nobody gave out.
+        // Temporary credentials that were never issued.
         (with("X-Amz-Security-Token=made-up"), 400, BAD_TOKEN),
         (with(&format!("{url_4}&X-Amz-Security-Token=made-up")), 400, BAD_TOKEN),
         (plain.clone().header("authorization", &right).header("x-amz-security-token", "made-up"), 400, BAD_TOKEN),
@@ -50,7 +50,7 @@ async fn check(server: &Server, forged: &Call, status: u16, codes: &[&str]) -> A
     let mut client = server.connect().await;
     client.send(head.as_bytes()).await;
     let head_only = forged.method == "HEAD";
-    let answer = client.answer_to(head_only).await.expect("an answer");
+    let answer = client.answer_to(head_only).await.expect("the server responds");
     assert_eq!(answer.status, status, "{head}{}", answer.text());
     let is_told = codes.iter().any(|code| answer.text().contains(&format!("<Code>{code}</Code>")));
     assert!(head_only || is_told, "{head}{}", answer.text());
@@ -94,7 +94,7 @@ async fn wrong_guesses_learn_no_signature_and_lock_nobody_out() {
     server.stop().await;
 }
 
-/// Paths at which other stores show their settings (CVE-2023-28432) are only names of buckets here.
+/// Paths at which other object stores expose their configuration (CVE-2023-28432) are ordinary bucket names here.
 #[tokio::test]
 async fn strangers_are_shown_no_settings() {
     let server = Server::start(|_| ()).await;

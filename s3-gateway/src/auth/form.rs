@@ -1,4 +1,5 @@
-//! Who sends a browser's form: whoever signed its policy, of either version (S3 API Reference, "Browser-based uploads using POST").
+//! Authenticates browser POST uploads. The requester is the user who signed the form's policy, with Signature Version 2
+//! or 4 (S3 API Reference, "Browser-based uploads using POST").
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -9,22 +10,23 @@ use super::{Gate, Means, Verified};
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::time::parse_amz_date;
 
-/// Fields that only mean something with a policy.
+/// Signature fields, which are valid only together with a `policy` field.
 const OF_SIGNATURES: [&str; 6] =
     ["signature", "awsaccesskeyid", "x-amz-signature", "x-amz-credential", "x-amz-algorithm", "x-amz-security-token"];
 
-/// What a form's policy says, verified.
+/// The result of authenticating a POST form.
 pub(crate) struct PassedForm {
     pub identity: Verified,
-    /// Fewest and most bytes of the file.
+    /// The minimum and maximum file size in bytes that the policy allows.
     pub length: Option<(u64, u64)>,
 }
 
 impl Gate {
-    /// Verifies the signature of a form's policy, and that the form is as the policy says. Without a policy it is nobody's.
+    /// Verifies the signature of a form's policy, and checks that the fields satisfy the policy. A form without a
+    /// policy is anonymous.
     ///
     /// # Errors
-    /// What S3 answers.
+    /// The error code that S3 returns for the failed check.
     pub async fn pass_form(&self, fields: &[(String, String)], now_ms: u64) -> S3Result<PassedForm> {
         let field = |name: &str| fields.iter().find(|(field, _)| field == name).map(|(_, value)| value.as_str());
         let needed = |name: &'static str| {
@@ -34,7 +36,7 @@ impl Gate {
         let token = field("x-amz-security-token").map(str::as_bytes);
         let Some(policy) = field("policy") else {
             return match OF_SIGNATURES.iter().find(|name| field(name).is_some()) {
-                Some(name) => Err(S3Error::invalid_argument(name, b"", "a signature needs a policy")),
+                Some(name) => Err(S3Error::invalid_argument(name, b"", "a signed form must have a policy field")),
                 None => Ok(PassedForm { identity: Verified::nobody(), length: None }),
             };
         };
@@ -43,8 +45,9 @@ impl Gate {
             (Some("AWS4-HMAC-SHA256"), None) => {
                 let (credential, date) = (needed("x-amz-credential")?, needed("x-amz-date")?);
                 let signature = needed("x-amz-signature")?;
-                let invalid =
-                    |name, value: &str| S3Error::invalid_argument(name, value.as_bytes(), "it cannot be read");
+                let invalid = |name, value: &str| {
+                    S3Error::invalid_argument(name, value.as_bytes(), "the form field has an invalid value")
+                };
                 let mut scope = credential.rsplitn(5, '/');
                 let (Some("aws4_request"), Some("s3"), Some(region), Some(day), Some(access_key)) =
                     (scope.next(), scope.next(), scope.next(), scope.next(), scope.next())
@@ -65,7 +68,7 @@ impl Gate {
                 return Err(S3Error::invalid_argument(
                     "x-amz-algorithm",
                     other.as_bytes(),
-                    "AWS4-HMAC-SHA256 is possible",
+                    "only AWS4-HMAC-SHA256 is supported",
                 ));
             }
             (None, _) => {
@@ -78,8 +81,10 @@ impl Gate {
             }
         };
         let malformed = |why: String| S3Error::new(S3Code::InvalidPolicyDocument, why);
-        let text = STANDARD.decode(policy.trim()).map_err(|_| malformed("the policy is not base64".to_owned()))?;
-        let text = String::from_utf8(text).map_err(|_| malformed("the policy is not UTF-8".to_owned()))?;
+        let text = STANDARD
+            .decode(policy.trim())
+            .map_err(|error| malformed(format!("the policy is not valid base64: {error}")))?;
+        let text = String::from_utf8(text).map_err(|_| malformed("the policy is not valid UTF-8".to_owned()))?;
         let policy = FormPolicy::parse(&text).map_err(|error| malformed(error.to_string()))?;
         policy
             .check(fields, now_ms)

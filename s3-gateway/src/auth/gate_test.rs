@@ -1,5 +1,6 @@
-//! The gate against AWS's published examples (S3 API Reference, "Examples: signature calculations", "Authenticating requests: using
-//! query parameters", "Signature calculations: transferring payload in multiple chunks"), and against everything that can be wrong.
+//! Tests the authenticator with invalid requests and with AWS's published examples (S3 API Reference, "Examples:
+//! signature calculations", "Authenticating requests: using query parameters", "Signature calculations: transferring
+//! payload in multiple chunks").
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ fn gate() -> Gate {
     Gate::new(lookup(), Arc::new(ManualClock::at(NOW_MS)), "us-east-1".into(), Duration::from_secs(10), [6; 32])
 }
 
-/// A request, to be signed or broken.
+/// A request that a test signs or tampers with.
 #[derive(Clone)]
 struct Call {
     method: Method,
@@ -306,7 +307,7 @@ fn arbitrary_queries_are_claims_or_errors() {
         };
         let mut canonical = Vec::new();
         query.write_canonical(&mut canonical);
-        // The canonical form is a fixed point, but for the signature, which it leaves out.
+        // Canonicalization is idempotent. It drops only the signature parameter.
         let mut again = Vec::new();
         Query::parse(std::str::from_utf8(&canonical).unwrap()).unwrap().write_canonical(&mut again);
         assert_eq!(canonical, again);
@@ -331,7 +332,7 @@ fn arbitrary_queries_are_claims_or_errors() {
     });
 }
 
-/// A URL presigned with version 2, as botocore makes it (`auth.py`, `HmacV1QueryAuth`).
+/// Builds a URL presigned with Signature Version 2, as botocore does (`auth.py`, `HmacV1QueryAuth`).
 fn presigned_v2(method: &str, uri: &str, headers: &[(&str, &str)], resource: &str) -> Call {
     let expires = NOW_MS / 1000 + 60;
     let get = |name: &str| headers.iter().find(|(known, _)| *known == name).map_or("", |(_, value)| *value);
@@ -361,7 +362,7 @@ async fn urls_of_version_2_pass_where_all_is_signed() {
     presigned_v2("GET", "/bucket/a%20b%2Bc", &[], "/bucket/a%20b%2Bc").check(Ok(())).await;
     let hosted = presigned_v2("GET", "/k", &[], "/bucket/k").header("host", "bucket.localhost");
     hosted.check(Ok(())).await;
-    // What the SDK puts into the URL counts like the header.
+    // A header value that the SDK moves into the URL is signed like the header.
     presigned_v2("PUT", "/bucket/k?content-type=text%2Fplain&x-amz-meta-a=1&x-amz-meta-b=2", &typed, "/bucket/k")
         .without("content-type")
         .without("x-amz-meta-a")
@@ -397,7 +398,7 @@ async fn urls_of_version_2_that_are_wrong_are_refused() {
         (good.clone().header("content-type", "text/html"), S::SignatureDoesNotMatch),
         (good.clone().header("authorization", "AWS a:b"), S::InvalidArgument),
         (change("/bucket/k?", "/bucket/k?X-Amz-Signature=00&"), S::InvalidArgument),
-        // The same text is signed for a URL that names a version.
+        // A URL with a separate `versionId` parameter has the same string to sign.
         (
             presigned_v2(
                 "GET",
@@ -435,7 +436,7 @@ async fn temporary_credentials_end_with_their_time_and_with_the_secret_behind_th
     assert_eq!(ask(&gate, ACCESS_KEY, token, NOW_MS).await, Err(S3Code::InvalidToken));
     assert_eq!(gate.holder(access_key, None, NOW_MS).await.err().unwrap().code, S3Code::InvalidAccessKeyId);
     let again = gate.begin_session(&caller(access_key, Some(token)).await, terms, &rng).await;
-    assert_eq!(again.err().unwrap().code, S3Code::AccessDenied, "a session would never end");
+    assert_eq!(again.err().unwrap().code, S3Code::AccessDenied, "chained sessions would never expire");
 
     let renewed: Lookup = Box::new(|ask| {
         let found = om::Secret { user: "alice".into(), secret_key: "another".into(), ..Default::default() };

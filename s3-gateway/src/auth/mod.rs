@@ -1,7 +1,13 @@
-//! Who asks. One gate stands before the router; what it lets through carries a [`Verified`] that is made nowhere else.
+//! Request authentication. The [`Authenticator`] runs before the router and is the only source of a
+//! [`VerifiedIdentity`].
 //!
-//! The order of its questions: is there exactly one signature, is it well-formed, of this region, of this time; does its access key
-//! exist; is everything signed that must be; is it right. Each has S3's own answer.
+//! The checks run in this order, and each one fails with the error code that S3 uses:
+//!
+//! 1. The request has exactly one signature.
+//! 2. The signature is well-formed, and its region and time are valid.
+//! 3. The access key exists.
+//! 4. All headers that must be signed are signed.
+//! 5. The signature matches.
 
 mod account;
 #[cfg(test)]
@@ -36,30 +42,30 @@ use crate::error::{S3Code, S3Error, S3Result};
 use crate::route::Query;
 use crate::time::iso_8601;
 
-/// How far a client's clock may be from ours.
+/// Maximum difference between a client's clock and the gateway's clock.
 const SKEW_MAX_MS: u64 = 15 * 60 * 1000;
 const UNSIGNED: &[u8] = b"UNSIGNED-PAYLOAD";
 static SECURITY_TOKEN: HeaderName = HeaderName::from_static("x-amz-security-token");
 
-/// How a request says who asks.
+/// How a request is authenticated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Means {
-    /// Not at all.
+    /// The request is not signed.
     Nothing,
-    /// Signature version 4 in `Authorization`.
+    /// Signature Version 4 in the `Authorization` header.
     Header,
-    /// Signature version 4 in the URL.
+    /// Signature Version 4 in a presigned URL.
     Url,
-    /// Signature version 2 in the URL.
+    /// Signature Version 2 in a presigned URL.
     Url2,
-    /// A form's policy, signed with version 4.
+    /// A POST form whose policy is signed with Signature Version 4.
     Form,
-    /// The same with version 2.
+    /// A POST form whose policy is signed with Signature Version 2.
     Form2,
 }
 
 impl Means {
-    /// As the condition key `s3:authType` has it.
+    /// Returns the value of the condition key `s3:authType`.
     pub const fn auth_type(self) -> Option<&'static str> {
         match self {
             Self::Nothing => None,
@@ -69,7 +75,7 @@ impl Means {
         }
     }
 
-    /// As the condition key `s3:signatureversion` has it.
+    /// Returns the value of the condition key `s3:signatureversion`.
     pub const fn signature_version(self) -> Option<&'static str> {
         match self {
             Self::Nothing => None,
@@ -79,14 +85,15 @@ impl Means {
     }
 }
 
-/// Whose an access key is.
+/// The account, STS session and secret that an access key belongs to.
 struct Holder {
     account: Arc<Account>,
     session: Option<Arc<Session>>,
     secret: Arc<Secret>,
 }
 
-/// A user whose signature was verified, or nobody where there was none. Only the gate makes one: the fields are private to `auth`.
+/// A user whose signature was verified, or the anonymous user for an unsigned request. The fields are private to
+/// `auth`, so only the [`Authenticator`] can create one.
 #[derive(Clone, Debug)]
 pub(crate) struct Verified {
     account: Arc<Account>,
@@ -105,37 +112,37 @@ impl Verified {
         Self { account: Arc::new(Account::nobody()), session: None, means: Means::Nothing, signed_ms: None }
     }
 
-    /// The user, as the OM knows it; empty = nobody known.
+    /// Returns the user's name in the OM, or an empty string for the anonymous user.
     pub fn user(&self) -> &Arc<str> {
         &self.account.user
     }
 
-    /// Where the user's buckets are and what they may do there.
+    /// Returns the user's account, which holds their volume and permissions.
     pub fn account(&self) -> &Account {
         &self.account
     }
 
-    /// With temporary credentials, what they are.
+    /// Returns the STS session if the request uses temporary credentials.
     pub fn session(&self) -> Option<&Session> {
         self.session.as_deref()
     }
 
-    /// What these leave out.
+    /// Returns the session policy, which restricts the permissions of temporary credentials.
     pub fn session_policy(&self) -> Option<&Policy> {
         self.session()?.policy.as_ref()
     }
 
-    /// How the request says so.
+    /// Returns how the request was authenticated.
     pub const fn means(&self) -> Means {
         self.means
     }
 
-    /// UTC, where the signature says when it was made.
+    /// Returns the signing time in milliseconds since the Unix epoch, if the signature includes one.
     pub const fn signed_ms(&self) -> Option<u64> {
         self.signed_ms
     }
 
-    /// A user of tests, who signs nothing; `root` is an admin.
+    /// Creates an identity for tests without a signature. The user `root` is an admin, and an empty name is anonymous.
     #[cfg(test)]
     pub fn for_tests(user: &str) -> Self {
         match user {
@@ -144,51 +151,51 @@ impl Verified {
         }
     }
 
-    /// The same with more to be said of them.
+    /// Creates an identity for tests with the given account.
     #[cfg(test)]
     pub fn of_tests(account: Account) -> Self {
         Self { account: Arc::new(account), session: None, means: Means::Header, signed_ms: None }
     }
 }
 
-/// What the gate lets through.
+/// The result of authenticating a request.
 pub(crate) struct Passed {
-    /// Who asks.
+    /// The requester.
     pub identity: Verified,
-    /// How the body is bound to the signature,
+    /// How the signature covers the body.
     pub hash: HashHeader,
-    /// and what verifies its chunks, where they are signed.
+    /// Verifies the body's chunk signatures, if the chunks are signed.
     pub signer: Option<Box<ChunkSigner>>,
-    /// Whether a presigned URL was used.
+    /// Whether the request uses a presigned URL.
     pub presigned: bool,
 }
 
-/// Who asks the security token service.
+/// An authenticated caller of the Security Token Service (STS).
 pub(crate) struct Caller {
     pub identity: Verified,
     access_key: String,
 }
 
-/// The head of a request.
+/// The method, URL and headers of a request.
 #[derive(Clone, Copy)]
 pub(crate) struct Head<'a> {
     pub method: &'a Method,
-    /// As it came.
+    /// The path as received, without percent-decoding.
     pub path: &'a str,
     pub query: &'a Query,
     pub headers: &'a HeaderMap,
-    /// The bucket that the host names, where it is below one of the domains of virtual hosts.
+    /// The bucket named in the `Host` header, for a virtual-hosted-style request.
     pub host_bucket: Option<&'a str>,
 }
 
-/// What a request brings to say who it is.
+/// A request's parsed but not yet verified signature.
 enum Mechanism {
     Nothing,
     Version4(sigv4::Claimed),
     Version2(sigv2::Claimed),
 }
 
-/// The gate.
+/// Verifies request signatures and issues temporary credentials.
 pub(crate) struct Gate {
     secrets: SecretCache,
     sessions: Sessions,
@@ -196,7 +203,8 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
-    /// A gate for requests signed for `region`, with secrets that are kept for `secret_life` and temporary credentials made with `session_key`.
+    /// Creates an authenticator for requests signed for `region`. Secrets are cached for `secret_ttl`, and session
+    /// tokens are encrypted with `session_key`.
     pub fn new(
         lookup: Lookup,
         clock: Arc<dyn Clock>,
@@ -208,10 +216,10 @@ impl Gate {
         Self { secrets, sessions: Sessions::new(session_key), region }
     }
 
-    /// Whether there is a user of this name: one who could ask over S3.
+    /// Returns whether a user with this name has S3 credentials.
     ///
     /// # Errors
-    /// 503 where the OM cannot be asked.
+    /// 503 if the OM is unavailable.
     pub async fn has_user(&self, user: &str) -> S3Result<bool> {
         match self.secrets.get(user).await {
             Ok(_) => Ok(true),
@@ -220,10 +228,10 @@ impl Gate {
         }
     }
 
-    /// Whose an access key is: the OM says it, or the token of temporary credentials.
+    /// Finds the owner of an access key: in the OM, or in the security token for temporary credentials.
     ///
     /// # Errors
-    /// `InvalidAccessKeyId`, `InvalidToken`, `ExpiredToken`; 503 where the OM cannot be asked.
+    /// `InvalidAccessKeyId`, `InvalidToken` or `ExpiredToken` for invalid credentials. 503 if the OM is unavailable.
     async fn holder(&self, access_key: &str, token: Option<&[u8]>, now_ms: u64) -> S3Result<Holder> {
         let Some(token) = token else {
             let known = self.secrets.get(access_key).await?;
@@ -231,7 +239,7 @@ impl Gate {
         };
         let session = self.sessions.open(token)?;
         if session.access_key != access_key {
-            return Err(S3Error::new(S3Code::InvalidToken, "the security token is that of another access key"));
+            return Err(S3Error::new(S3Code::InvalidToken, "the security token belongs to a different access key"));
         }
         let terms = &session.terms;
         if now_ms >= terms.expires_ms {
@@ -240,7 +248,7 @@ impl Gate {
         let known = if terms.federated.is_empty() {
             let known = self.secrets.get(&terms.access_key).await?;
             if self.sessions.proof(&known.secret) != terms.proof {
-                let message = "the secret that the security token was made with is revoked";
+                let message = "the secret key that created the security token has been revoked";
                 return Err(S3Error::new(S3Code::InvalidToken, message));
             }
             known
@@ -250,36 +258,37 @@ impl Gate {
         Ok(Holder { account: known.account.clone(), secret: session.secret.clone(), session: Some(session) })
     }
 
-    /// Makes temporary credentials for whoever asked, who has none such: these never give others, which would last longer and say less.
+    /// Issues temporary credentials to `caller`. Temporary credentials cannot create further ones, which could outlive
+    /// them or escape their session policy.
     ///
     /// # Errors
-    /// `AccessDenied`; as [`Gate::pass`].
+    /// `AccessDenied` if the caller uses temporary credentials. Otherwise the same as [`Authenticator::authenticate`].
     pub async fn begin_session(&self, caller: &Caller, terms: Terms, rng: &dyn Rng) -> S3Result<Credentials> {
         if caller.identity.session.is_some() {
-            return Err(S3Error::new(S3Code::AccessDenied, "temporary credentials give no others"));
+            return Err(S3Error::new(S3Code::AccessDenied, "temporary credentials cannot be used to create a session"));
         }
         let known = self.secrets.get(&caller.access_key).await?;
         let terms = Terms { access_key: caller.access_key.clone(), proof: self.sessions.proof(&known.secret), ..terms };
         Ok(self.sessions.begin(&terms, rng))
     }
 
-    /// The same for somebody for whom another vouches.
+    /// Issues temporary credentials to a federated user, who was authenticated by an external identity provider.
     ///
     /// # Errors
-    /// `AccessDenied` where neither they nor their groups were given anything; 503 where the OM cannot be asked.
+    /// `AccessDenied` if neither the user nor any of their groups has a policy. 503 if the OM is unavailable.
     pub async fn begin_federated_session(&self, terms: &Terms, rng: &dyn Rng) -> S3Result<Credentials> {
         let known = self.secrets.get_federated(&terms.federated, &terms.groups).await?;
         if known.account.policies.as_ref().is_none_or(Vec::is_empty) {
-            let message = format!("neither `{}` nor a group of theirs has a policy", terms.federated);
+            let message = format!("no policy is attached to user `{}` or to any of their groups", terms.federated);
             return Err(S3Error::new(S3Code::AccessDenied, message));
         }
         Ok(self.sessions.begin(terms, rng))
     }
 
-    /// Verifies a request to the security token service with its body.
+    /// Verifies the signature of an STS request, including its body.
     ///
     /// # Errors
-    /// What that answers; `AccessDenied` where nothing is signed.
+    /// `AccessDenied` if the request is not signed. Otherwise the error code of the failed signature check.
     pub async fn pass_sts(&self, head: Head<'_>, body: &[u8], now_ms: u64) -> S3Result<Caller> {
         let Head { method, path, query, headers, .. } = head;
         let Some(value) = headers.get(AUTHORIZATION) else {
@@ -298,16 +307,16 @@ impl Gate {
         Ok(Caller { access_key: claimed.access_key, identity })
     }
 
-    /// Verifies a request's signature; its body is verified as it is read.
+    /// Verifies a request's signature. The body is verified later, as it is read.
     ///
     /// # Errors
-    /// What S3 answers.
+    /// The error code that S3 returns for the failed check.
     pub async fn pass(&self, head: Head<'_>, now_ms: u64) -> S3Result<Passed> {
         let mechanism = mechanism(head.query, head.headers)?;
         let token = security_token(head.query, head.headers)?;
         match mechanism {
             Mechanism::Nothing if token.is_some() => {
-                Err(S3Error::new(S3Code::InvalidToken, "a security token is of no use without a signature"))
+                Err(S3Error::new(S3Code::InvalidToken, "a request with a security token must be signed"))
             }
             Mechanism::Nothing => pass_nobody(head.headers),
             Mechanism::Version4(claimed) => self.pass_v4(&claimed, head, token, now_ms).await,
@@ -356,7 +365,7 @@ impl Gate {
         if hash.signed_chunks {
             return Err(S3Error::new(
                 S3Code::InvalidRequest,
-                "signed chunks need a request signed with AWS4-HMAC-SHA256",
+                "signed chunks require a request signed with AWS4-HMAC-SHA256",
             ));
         }
         let holder = self.holder(&claimed.access_key, token, now_ms).await?;
@@ -385,22 +394,23 @@ impl Gate {
     }
 }
 
-/// The security token that a request brings, in its header or in its URL.
+/// Returns the request's security token, from the header or the query string.
 fn security_token<'a>(query: &'a Query, headers: &'a HeaderMap) -> S3Result<Option<&'a [u8]>> {
     let in_header = headers.get_all(&SECURITY_TOKEN).iter().map(HeaderValue::as_bytes);
     let in_url = query.pairs().filter(|(name, _)| name.eq_ignore_ascii_case(SECURITY_TOKEN.as_str().as_bytes()));
     let mut tokens = in_header.chain(in_url.map(|(_, value)| value));
     match (tokens.next(), tokens.next()) {
         (token, None) => Ok(token),
-        (_, Some(_)) => Err(S3Error::new(S3Code::InvalidToken, "one security token is expected, several came")),
+        (_, Some(_)) => Err(S3Error::new(S3Code::InvalidToken, "the request has more than one security token")),
     }
 }
 
-/// Lets a request through that does not say who asks: what it may is for policies and ACLs to say. Nothing about it is signed, so neither are its chunks.
+/// Accepts an unsigned request as anonymous; policies and ACLs then decide whether it is allowed. Rejects signed
+/// chunks, because there is no request signature to verify them against.
 fn pass_nobody(headers: &HeaderMap) -> S3Result<Passed> {
     let hash = HashHeader::parse(headers.get(&CONTENT_SHA256).map_or(UNSIGNED, HeaderValue::as_bytes))?;
     if hash.signed_chunks {
-        return Err(S3Error::new(S3Code::AccessDenied, "signed chunks need a signed request"));
+        return Err(S3Error::new(S3Code::AccessDenied, "signed chunks require a signed request"));
     }
     Ok(Passed { identity: Verified::nobody(), hash, signer: None, presigned: false })
 }
@@ -454,7 +464,7 @@ fn check_time(claimed: &sigv4::Claimed, now_ms: u64) -> S3Result<()> {
     Ok(())
 }
 
-/// The value of `x-amz-content-sha256`, which a presigned URL may leave out.
+/// Returns the value of `x-amz-content-sha256`, which is optional in a presigned URL.
 fn payload<'a>(claimed: &sigv4::Claimed, query: &'a Query, headers: &'a HeaderMap) -> S3Result<&'a [u8]> {
     match (headers.get(&CONTENT_SHA256), claimed.expires) {
         (Some(value), _) => Ok(value.as_bytes()),

@@ -1,8 +1,8 @@
-//! Secrets of access keys and what their users were given, as the OM has them, kept for a second.
+//! Caches the secrets and accounts that the OM returns for access keys, for one second by default.
 //!
-//! Bounds: at most [`ENTRIES_MAX`] secrets, none older than its life, so that one that was revoked works no longer than that. In the
-//! second half of its life a secret is fetched anew by one request, while others go on with the one at hand. Unknown access keys are not
-//! kept: a secret works from the moment it is made.
+//! The cache holds at most [`ENTRIES_MAX`] entries and never serves an entry older than the TTL, so a revoked secret
+//! stops working within the TTL. In the second half of an entry's TTL, one request refreshes the entry while other
+//! requests continue to use it. Unknown access keys are not cached, so a new secret works immediately.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,18 +20,18 @@ use super::account::Account;
 use super::sigv4::signing_key;
 use crate::error::{S3Code, S3Error, S3Result};
 
-// LIMIT: secrets kept.
+// LIMIT: maximum number of cached secrets.
 const ENTRIES_MAX: usize = 10_000;
-// LIMIT: characters of an access key that is asked for.
+// LIMIT: maximum length of an access key in a request, in bytes.
 const ACCESS_KEY_MAX: usize = 256;
 
-/// What the names of those begin with for whom others vouch, and no access key: they have no secrets.
+/// Prefix of the cache keys of federated users, who have no secret. An access key cannot start with it.
 const FEDERATED: char = '\0';
 
-/// Asks the OM for the secret of an access key.
+/// A function that fetches the secret of an access key from the OM.
 pub(crate) type Lookup = Box<dyn Fn(LookupSecret) -> BoxFuture<'static, Result<om::Secret, Error>> + Send + Sync>;
 
-/// A secret, and the signing key made of it last.
+/// A secret key, and the signing key most recently derived from it.
 pub(super) struct Secret {
     text: String,
     key: Mutex<Option<(String, hmac::Key)>>,
@@ -42,12 +42,13 @@ impl Secret {
         Self { text, key: Mutex::default() }
     }
 
-    /// The secret itself, for signatures that know no keys of days.
+    /// Returns the raw secret, for signature schemes that do not derive a daily signing key.
     pub fn bytes(&self) -> &[u8] {
         self.text.as_bytes()
     }
 
-    /// The signing key of a day and a region: of one day after the other, hence one is kept.
+    /// Returns the signing key for a day and region. Only the latest key is cached, because consecutive requests almost
+    /// always use the same day.
     pub fn signing_key(&self, day: &str, region: &str) -> hmac::Key {
         let mut kept = self.key.lock();
         match &*kept {
@@ -61,7 +62,7 @@ impl Secret {
     }
 }
 
-/// What the OM said of an access key.
+/// The OM's response for one access key or federated user.
 pub(super) struct Known {
     pub account: Arc<Account>,
     pub secret: Arc<Secret>,
@@ -69,7 +70,7 @@ pub(super) struct Known {
     refreshing: AtomicBool,
 }
 
-/// The cache.
+/// A bounded cache of secrets and accounts, keyed by access key.
 pub(super) struct SecretCache {
     lookup: Lookup,
     clock: Arc<dyn Clock>,
@@ -82,24 +83,24 @@ impl SecretCache {
         Self { lookup, clock, life, known: Mutex::default() }
     }
 
-    /// The secret of an access key.
+    /// Returns the secret and account of an access key.
     ///
     /// # Errors
-    /// `InvalidAccessKeyId`; 503 where the OM cannot be asked.
+    /// `InvalidAccessKeyId` if the access key does not exist. 503 if the OM is unavailable.
     pub async fn get(&self, access_key: &str) -> S3Result<Arc<Known>> {
         if access_key.len() > ACCESS_KEY_MAX || access_key.starts_with(FEDERATED) {
             return Err(unknown(access_key));
         }
         let ask = || LookupSecret { access_key: access_key.to_owned(), ..LookupSecret::default() };
         let known = self.find(access_key, ask).await?;
-        // Everybody can sign with an empty secret.
+        // Reject an empty secret, because anyone could sign with it.
         if known.secret.text.is_empty() { Err(unknown(access_key)) } else { Ok(known) }
     }
 
-    /// What a user was given for whom somebody else vouches, with groups of theirs.
+    /// Returns the account of a federated user, including the policies of `groups`.
     ///
     /// # Errors
-    /// 503 where the OM cannot be asked.
+    /// 503 if the OM is unavailable.
     pub async fn get_federated(&self, user: &str, groups: &[String]) -> S3Result<Arc<Known>> {
         let name = format!("{FEDERATED}{user:?}{groups:?}");
         let ask = || LookupSecret { access_key: String::new(), federated: user.to_owned(), groups: groups.to_owned() };
@@ -128,11 +129,11 @@ impl SecretCache {
     }
 
     async fn fetch(&self, name: &str, ask: LookupSecret, before: Option<&Arc<Known>>) -> S3Result<Arc<Known>> {
-        // The time before the question: the answer is no younger.
+        // Read the clock before sending the request, so that the entry's age is never underestimated.
         let fetched = self.clock.boot();
         let found = (self.lookup)(ask).await.map_err(|error| match error.code {
             ErrorCode::SecretNotFound => unknown(name),
-            _ => S3Error::from(error.context("the secret of the access key")),
+            _ => S3Error::from(error.context("failed to look up the access key")),
         })?;
         let account = Account::read(&found, before.map(|before| &before.account));
         let secret = match before {
@@ -252,7 +253,11 @@ mod tests {
         world.cache.get_federated("bob", &[]).await.unwrap();
         world.cache.get_federated("bob staff", &[]).await.unwrap();
         let federated = |name: &&String| name.starts_with(FEDERATED);
-        assert_eq!(world.cache.known.lock().keys().filter(federated).count(), 3, "each has what is theirs");
+        assert_eq!(
+            world.cache.known.lock().keys().filter(federated).count(),
+            3,
+            "each combination of user and groups has its own entry"
+        );
     }
 
     #[tokio::test]

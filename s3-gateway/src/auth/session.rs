@@ -1,11 +1,12 @@
-//! Temporary credentials: any gateway takes them, and nothing is kept of them anywhere.
+//! Temporary credentials (STS sessions). They are stateless: any gateway can verify them, and no server stores them.
 //!
 //! ```text
-//!   token        salt ‖ what the session is, sealed by AES-256-GCM under a key of the cluster and the salt
-//!   access key   made of the token under another one,
-//!   secret       and so is this
+//!   token        salt ‖ session claims, encrypted with AES-256-GCM under a key derived from the master key and salt
+//!   access key   derived from the token by HMAC with the master key
+//!   secret       derived in the same way, with a different label
 //! ```
-//! They end with their time, and within a second with the secret that they were made with. The rights are always those that the user has now, less what the session's policy leaves out.
+//! Credentials stop working when they expire, or within a second after the secret that created them is revoked. A
+//! session always has the user's current permissions, restricted by the session policy.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,48 +24,49 @@ use ring::hmac;
 use super::secret_cache::Secret;
 use crate::error::{S3Code, S3Error, S3Result};
 
-/// LIMIT: sessions remembered, so that their tokens are not opened anew for each request.
+/// LIMIT: maximum number of cached sessions. The cache avoids decrypting a token for every request.
 const SESSIONS_MAX: usize = 8192;
-/// LIMIT: characters of a token. The largest ones are made with a policy and groups of somebody federated.
+/// LIMIT: maximum length of a token, in bytes. The largest tokens hold a policy and a federated user's groups.
 const TOKEN_MAX: usize = 8 << 10;
 const SALT: usize = 16;
 const SEAL: &[u8] = b"ozone session token v1";
 const DIGITS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 
-/// What a session is. Tags 1–7 in use; tokens of gateways of the versions beside this one are read.
+/// The contents of a session token. Tags 1–7 are in use. The format must stay compatible with gateways of adjacent
+/// versions.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub(crate) struct Terms {
-    /// UTC.
+    /// Expiry time, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "1")]
     pub expires_ms: u64,
-    /// Chosen by who asked for it.
+    /// The session name chosen by the caller.
     #[prost(string, tag = "2")]
     pub name: String,
-    /// JSON; empty: it leaves out nothing.
+    /// The session policy as JSON. Empty means no restriction.
     #[prost(string, tag = "3")]
     pub policy: String,
-    /// With which it was asked for; none of somebody federated.
+    /// The access key that created the session. Empty for a federated user.
     #[prost(string, tag = "4")]
     pub access_key: String,
-    /// A digest of that key's secret: another secret later is none of its.
+    /// A MAC of that access key's secret. Replacing the secret invalidates the session.
     #[prost(bytes = "vec", tag = "5")]
     pub proof: Vec<u8>,
-    /// For whom somebody else vouches,
+    /// The federated user's name. Empty if the session was created with an access key.
     #[prost(string, tag = "6")]
     pub federated: String,
-    /// and their groups.
+    /// The federated user's groups.
     #[prost(string, repeated, tag = "7")]
     pub groups: Vec<String>,
 }
 
-/// What a client gets.
+/// The temporary credentials returned to a client.
 pub(crate) struct Credentials {
     pub access_key: String,
     pub secret_key: String,
     pub token: String,
 }
 
-/// A session, as its token says it.
+/// A session decoded from its token.
 pub(crate) struct Session {
     pub terms: Terms,
     pub access_key: String,
@@ -78,7 +80,7 @@ impl std::fmt::Debug for Session {
     }
 }
 
-/// Makes sessions and knows them again.
+/// Issues and decodes session tokens.
 pub(super) struct Sessions {
     master: [u8; 32],
     key: hmac::Key,
@@ -86,7 +88,7 @@ pub(super) struct Sessions {
 }
 
 fn invalid() -> S3Error {
-    S3Error::new(S3Code::InvalidToken, "the security token is malformed or not one of this cluster")
+    S3Error::new(S3Code::InvalidToken, "the security token is malformed or was not issued by this cluster")
 }
 
 impl Sessions {
@@ -94,7 +96,7 @@ impl Sessions {
         Self { master, key: hmac::Key::new(hmac::HMAC_SHA256, &master), known: Mutex::default() }
     }
 
-    /// The key of one token: another for each, so that the nonce can be the same.
+    /// Derives the encryption key of one token from its salt. Each token has its own key, so a fixed nonce is safe.
     fn seal(&self, salt: &[u8]) -> LessSafeKey {
         let secret = Salt::new(HKDF_SHA256, salt).extract(&self.master);
         let key = secret.expand(&[SEAL], &AES_256_GCM).expect("one key is within HKDF's limit");
@@ -108,36 +110,36 @@ impl Sessions {
         context.sign()
     }
 
-    /// A digest of a secret that tells nothing of it.
+    /// Returns a MAC that identifies a secret without revealing it.
     pub fn proof(&self, secret: &Secret) -> Vec<u8> {
         self.derive("parent", secret.bytes()).as_ref()[..16].to_vec()
     }
 
     fn credentials(&self, token: &[u8]) -> (String, String) {
-        // As AWS's temporary ones begin and how long they are: some clients look.
+        // Use the same prefix and length as AWS's temporary access keys, because some clients check them.
         let digits = self.derive("access key", token);
         let digits = digits.as_ref()[..16].iter().map(|byte| char::from(DIGITS[usize::from(byte % 32)]));
         (["ASIA".to_owned(), digits.collect()].concat(), URL_SAFE_NO_PAD.encode(self.derive("secret", token)))
     }
 
-    /// Begins a session.
+    /// Issues credentials for a new session.
     pub fn begin(&self, terms: &Terms, rng: &dyn Rng) -> Credentials {
         let mut bytes = vec![0; SALT];
         rng.fill(&mut bytes);
         let key = self.seal(&bytes);
         let mut sealed = terms.encode_to_vec();
         let nonce = Nonce::assume_unique_for_key([0; NONCE_LEN]);
-        key.seal_in_place_append_tag(nonce, Aad::empty(), &mut sealed).expect("terms are within GCM's limit");
+        key.seal_in_place_append_tag(nonce, Aad::empty(), &mut sealed).expect("session claims are within GCM's limit");
         bytes.extend_from_slice(&sealed);
         let token = URL_SAFE_NO_PAD.encode(bytes);
         let (access_key, secret_key) = self.credentials(token.as_bytes());
         Credentials { access_key, secret_key, token }
     }
 
-    /// The session of a token, which may have ended.
+    /// Decodes a token. The caller must check whether the session has expired.
     ///
     /// # Errors
-    /// `InvalidToken`.
+    /// `InvalidToken` if the token is malformed or was not issued by this cluster.
     pub fn open(&self, token: &[u8]) -> S3Result<Arc<Session>> {
         if token.len() > TOKEN_MAX {
             return Err(invalid());
@@ -152,7 +154,7 @@ impl Sessions {
         let terms = Terms::decode(&*opened).map_err(|_| invalid())?;
         let policy = match &*terms.policy {
             "" => None,
-            // Of a version that can say more.
+            // Parsing can fail if a newer gateway issued the token with a policy feature that this version lacks.
             text => Some(Policy::of_identity(text).map_err(|_| invalid())?),
         };
         let (access_key, secret_key) = self.credentials(token);
@@ -186,7 +188,7 @@ mod tests {
         let again = one.begin(&terms, &rng);
         assert!(again.token != given.token && again.access_key != given.access_key);
 
-        assert!(Sessions::new([2; 32]).open(given.token.as_bytes()).is_err(), "another cluster");
+        assert!(Sessions::new([2; 32]).open(given.token.as_bytes()).is_err(), "another cluster must reject the token");
         for at in 0..given.token.len() {
             let mut token = given.token.clone().into_bytes();
             token[at] = if token[at] == b'A' { b'B' } else { b'A' };

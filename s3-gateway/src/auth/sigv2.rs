@@ -1,10 +1,14 @@
-//! Signature version 2 in URLs (S3 User Guide, "Signing and authenticating REST requests", "Query string request authentication alternative").
+//! Signature Version 2 for presigned URLs (S3 User Guide, "Signing and authenticating REST requests", "Query string
+//! request authentication alternative").
 //!
-//! boto3 and AWS CLI 1 still presign so unless they are told otherwise. Only URLs are taken: requests that carry a header can be signed
-//! with version 4 by every client. The signature covers less than version 4's: no host, no body, and of the parameters only
-//! [`SIGNED`]; so a URL with any other parameter is refused, or whoever holds it could make another operation of it.
+//! boto3 and AWS CLI 1 still presign with version 2 by default. The gateway accepts version 2 only in URLs, because
+//! every client can sign the `Authorization` header with version 4.
 //!
-//! Pure: no clock, no secrets of its own.
+//! A version 2 signature covers less than version 4: it omits the host, the body, and all parameters except
+//! [`SIGNED_PARAMETERS`]. A URL with any other parameter is rejected, because its holder could otherwise turn it into a
+//! different operation.
+//!
+//! This module is pure: the caller supplies the secret and checks the time.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -14,7 +18,7 @@ use ring::hmac;
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::route::{Query, percent_decode, percent_encode};
 
-/// Parameters that are part of what is signed.
+/// Query parameters that the signature covers.
 const SIGNED: [&str; 37] = [
     "accelerate",
     "acl",
@@ -54,36 +58,36 @@ const SIGNED: [&str; 37] = [
     "website",
     "legal-hold",
 ];
-/// Headers that SDKs repeat in URLs.
+/// Headers that SDKs copy into the query string of a presigned URL.
 const HEADERS: [&str; 2] = ["content-type", "content-md5"];
 static CONTENT_MD5: HeaderName = HeaderName::from_static("content-md5");
 
-/// What a URL says about its own signature.
+/// The signature parameters of a presigned URL, not yet verified.
 #[derive(Debug)]
 pub(super) struct Claimed {
     pub access_key: String,
     signature: [u8; 20],
-    /// Seconds since 1970.
+    /// Expiry time, in seconds since the Unix epoch.
     expires: u64,
 }
 
 impl Claimed {
-    /// The end of the URL's life, milliseconds since 1970.
+    /// Returns the URL's expiry time, in milliseconds since the Unix epoch.
     pub fn expires_ms(&self) -> u64 {
         self.expires.saturating_mul(1000)
     }
 }
 
-/// Whether the parameter is for the signature only.
+/// Returns whether a query parameter belongs to the signature rather than to the operation.
 pub(crate) fn is_own_parameter(name: &[u8]) -> bool {
     matches!(name, b"AWSAccessKeyId" | b"Signature" | b"Expires")
         || HEADERS.iter().any(|known| known.as_bytes() == name)
 }
 
-/// Reads the parameters of a presigned URL.
+/// Parses the signature parameters of a presigned URL.
 ///
 /// # Errors
-/// `AccessDenied` where one is missing, malformed, or not signed.
+/// `AccessDenied` if a parameter is missing, malformed, or not covered by the signature.
 pub(super) fn from_query(query: &Query) -> S3Result<Claimed> {
     let denied = |why: String| S3Error::new(S3Code::AccessDenied, why);
     let get = |name: &str| -> S3Result<&str> {
@@ -108,14 +112,14 @@ pub(super) fn from_query(query: &Query) -> S3Result<Claimed> {
             "signature version 2 does not cover the parameter `{name}`; please use AWS4-HMAC-SHA256"
         )));
     }
-    // Values are signed as they are, so that `a=1&b=2` is one parameter's value or two parameters.
+    // Values are signed without escaping, so `a=1&b=2` could be either one parameter or two.
     let is_signed = |name: &[u8]| SIGNED.iter().any(|known| known.as_bytes() == name);
     let begins = |part: &[u8]| is_signed(part.split(|byte| *byte == b'=').next().unwrap_or_default());
     let is_ambiguous =
         |(name, value): (&[u8], &[u8])| is_signed(name) && value.split(|byte| *byte == b'&').skip(1).any(begins);
     if query.pairs().any(is_ambiguous) {
         return Err(denied(
-            "signature version 2 cannot tell a parameter in a value from one beside it; please use AWS4-HMAC-SHA256"
+            "a query value with an embedded parameter is ambiguous in signature version 2; please use AWS4-HMAC-SHA256"
                 .to_owned(),
         ));
     }
@@ -126,12 +130,12 @@ pub(super) fn from_query(query: &Query) -> S3Result<Claimed> {
     })
 }
 
-/// What is needed of a request to compute its signature.
+/// The parts of a request that its signature covers.
 pub(super) struct Signable<'a> {
     pub method: &'a str,
-    /// The bucket that the host names, where it does.
+    /// The bucket named in the `Host` header, for a virtual-hosted-style request.
     pub host_bucket: Option<&'a str>,
-    /// As it came.
+    /// The path as received, without percent-decoding.
     pub path: &'a str,
     pub query: &'a Query,
     pub headers: &'a HeaderMap,
@@ -140,14 +144,14 @@ pub(super) struct Signable<'a> {
 /// Verifies the signature.
 ///
 /// # Errors
-/// `SignatureDoesNotMatch`, with what we signed.
+/// `SignatureDoesNotMatch`, which includes the string to sign that the gateway computed.
 pub(super) fn verify(claimed: &Claimed, request: &Signable<'_>, secret: &[u8]) -> S3Result<()> {
     let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret);
     let text = string_to_sign(claimed, request, request.path.as_bytes());
     if hmac::verify(&key, &text, &claimed.signature).is_ok() {
         return Ok(());
     }
-    // Clients sign the path as they send it, but some encode more for the one than for the other.
+    // Most clients sign the path as they send it, but some percent-encode more characters when signing.
     if let Ok(decoded) = percent_decode(request.path.as_bytes(), false) {
         let mut encoded = Vec::with_capacity(request.path.len());
         percent_encode(&decoded, true, &mut encoded);
@@ -182,7 +186,8 @@ fn string_to_sign(claimed: &Claimed, request: &Signable<'_>, path: &[u8]) -> Vec
     text
 }
 
-/// `x-amz-*` of headers and, where a header is not there, of the URL: `name:value` lines in order, values of one name joined.
+/// Appends the `x-amz-*` headers as sorted `name:value` lines, joining the values of a repeated header. An `x-amz-*`
+/// query parameter is included if no header has the same name.
 fn write_amz_headers(request: &Signable<'_>, text: &mut Vec<u8>) {
     let mut lines: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
     let names = request.headers.keys().filter(|name| name.as_str().starts_with("x-amz-"));

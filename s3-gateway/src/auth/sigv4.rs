@@ -1,6 +1,8 @@
-//! Signature version 4: what a request claims, and what its signature should be (S3 API Reference, "Authenticating requests").
+//! Signature Version 4: parses a request's signature parameters and verifies the signature (S3 API Reference,
+//! "Authenticating requests").
 //!
-//! Pure: no clock, no secrets of its own. The canonical request is written in one pass into one buffer.
+//! This module is pure: the caller supplies the key and checks the time. The canonical request is written into one
+//! buffer in a single pass.
 
 use http::header::{self, HeaderMap, HeaderName};
 use ring::{digest, hmac};
@@ -11,30 +13,30 @@ use crate::time::{iso_8601, parse_amz_date, parse_http_date};
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 static AMZ_DATE: HeaderName = HeaderName::from_static("x-amz-date");
-/// Most seconds for which a presigned URL may be good: 7 days.
+/// Maximum validity of a presigned URL, in seconds (7 days).
 const EXPIRES_MAX: u64 = 604_800;
 
-/// What a request says about its own signature.
+/// The signature parameters of a request, not yet verified.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Claimed {
     pub access_key: String,
-    /// `20130524`.
+    /// The date in the credential scope, such as `20130524`.
     pub day: String,
     pub region: String,
-    /// `s3`, or `sts`.
+    /// The service in the credential scope: `s3` or `sts`.
     pub service: &'static str,
-    /// As signed, lower case, separated by `;`.
+    /// The names of the signed headers as the client listed them: lowercase and separated by `;`.
     pub signed_headers: String,
     pub signature: [u8; 32],
-    /// `20130524T000000Z`.
+    /// The signing time, such as `20130524T000000Z`.
     pub date: String,
     pub date_ms: u64,
-    /// Seconds for which a presigned URL is good; `None` where the header signs.
+    /// Validity of a presigned URL, in seconds. `None` if the signature is in the `Authorization` header.
     pub expires: Option<u64>,
 }
 
 impl Claimed {
-    /// `20130524/us-east-1/s3/aws4_request`.
+    /// Returns the credential scope, such as `20130524/us-east-1/s3/aws4_request`.
     pub fn scope(&self) -> String {
         [self.day.as_str(), &self.region, self.service, "aws4_request"].join("/")
     }
@@ -78,16 +80,18 @@ fn parse_signature(text: &str) -> Option<[u8; 32]> {
     Some(signature)
 }
 
-/// Reads `Authorization` of a request to a service.
+/// Parses the `Authorization` header of a request to `service`.
 ///
 /// # Errors
-/// `InvalidArgument` where it is of another kind, `InvalidRequest` where it is version 2, `AuthorizationHeaderMalformed`, `AccessDenied`
-/// without a date.
+/// - `InvalidArgument` for an unknown authorization type.
+/// - `InvalidRequest` for Signature Version 2.
+/// - `AuthorizationHeaderMalformed` if the header cannot be parsed.
+/// - `AccessDenied` if the header is empty or the request has no valid date.
 pub(super) fn from_header(value: &[u8], headers: &HeaderMap, service: &'static str) -> S3Result<Claimed> {
     let malformed = |why: String| {
         S3Error::new(S3Code::AuthorizationHeaderMalformed, format!("the authorization header is malformed: {why}"))
     };
-    let text = std::str::from_utf8(value).map_err(|_| malformed("it is not text".into()))?.trim();
+    let text = std::str::from_utf8(value).map_err(|_| malformed("it is not valid UTF-8".into()))?.trim();
     if text.is_empty() {
         return Err(S3Error::new(S3Code::AccessDenied, "the authorization header is empty"));
     }
@@ -106,14 +110,14 @@ pub(super) fn from_header(value: &[u8], headers: &HeaderMap, service: &'static s
             Some(("Credential", value)) => (&mut scope, value),
             Some(("SignedHeaders", value)) => (&mut signed_headers, value),
             Some(("Signature", value)) => (&mut signature, value),
-            _ => return Err(malformed("Credential, SignedHeaders and Signature are expected".into())),
+            _ => return Err(malformed("unknown field; expecting Credential, SignedHeaders and Signature".into())),
         };
         if place.0.replace(place.1).is_some() {
-            return Err(malformed("a field comes twice".into()));
+            return Err(malformed("duplicate field".into()));
         }
     }
     let (Some(scope), Some(signed_headers), Some(signature)) = (scope, signed_headers, signature) else {
-        return Err(malformed("Credential, SignedHeaders and Signature are needed".into()));
+        return Err(malformed("Credential, SignedHeaders and Signature are required".into()));
     };
     let credential = credential(scope, service).map_err(malformed)?;
     let (date, date_ms) = date_of(headers)?;
@@ -130,7 +134,7 @@ pub(super) fn from_header(value: &[u8], headers: &HeaderMap, service: &'static s
     };
     if !claimed.date.starts_with(&claimed.day) {
         let why = format!(
-            "invalid credential date \"{}\"; it is not the day of the request, \"{}\"",
+            "invalid credential date \"{}\"; it does not match the request date \"{}\"",
             claimed.day, claimed.date
         );
         return Err(malformed(why));
@@ -138,17 +142,17 @@ pub(super) fn from_header(value: &[u8], headers: &HeaderMap, service: &'static s
     Ok(claimed)
 }
 
-/// Names of headers, each once: what is signed has the value of a header as often as it is named.
+/// Checks that no header is listed twice, because the canonical request would repeat the header's value each time.
 fn parse_signed_headers(names: &str) -> Result<String, String> {
     let mut sorted: Vec<&str> = names.split(';').collect();
     sorted.sort_unstable();
     match sorted.windows(2).find(|pair| pair[0] == pair[1]) {
-        Some(twice) => Err(format!("SignedHeaders names `{}` more than once", twice[0])),
+        Some(twice) => Err(format!("SignedHeaders lists `{}` more than once", twice[0])),
         None => Ok(names.to_owned()),
     }
 }
 
-/// The time of a request that is signed in its header: `x-amz-date`, else `Date`.
+/// Returns the signing time of a header-signed request, from `x-amz-date` or else from `Date`.
 fn date_of(headers: &HeaderMap) -> S3Result<(String, u64)> {
     let denied = || S3Error::new(S3Code::AccessDenied, "AWS authentication requires a valid Date or x-amz-date header");
     if let Some(value) = headers.get(&AMZ_DATE) {
@@ -164,7 +168,7 @@ fn date_of(headers: &HeaderMap) -> S3Result<(String, u64)> {
     Ok((basic(ms), ms))
 }
 
-/// `20130524T000000Z`.
+/// Formats a time in the ISO 8601 basic format, such as `20130524T000000Z`.
 fn basic(ms: u64) -> String {
     let mut text = iso_8601(ms / 1000 * 1000);
     text.truncate("2013-05-24T00:00:00".len());
@@ -173,10 +177,10 @@ fn basic(ms: u64) -> String {
     text
 }
 
-/// Reads the parameters of a presigned URL.
+/// Parses the signature parameters of a presigned URL.
 ///
 /// # Errors
-/// `AuthorizationQueryParametersError`.
+/// `AuthorizationQueryParametersError` if a parameter is missing or invalid.
 pub(super) fn from_query(query: &Query) -> S3Result<Claimed> {
     let malformed = |why: String| S3Error::new(S3Code::AuthorizationQueryParametersError, why);
     let get = |name: &str| -> S3Result<&str> {
@@ -220,15 +224,15 @@ pub(super) fn from_query(query: &Query) -> S3Result<Claimed> {
         expires: Some(expires),
     };
     if !claimed.date.starts_with(&claimed.day) {
-        return Err(malformed(format!("invalid credential date \"{}\"; it is not the day of X-Amz-Date", claimed.day)));
+        return Err(malformed(format!("invalid credential date \"{}\"; it does not match X-Amz-Date", claimed.day)));
     }
     Ok(claimed)
 }
 
-/// What is needed of a request to compute its signature.
+/// The parts of a request that its signature covers.
 pub(super) struct Signable<'a> {
     pub method: &'a str,
-    /// As it came.
+    /// The path as received, without percent-decoding.
     pub path: &'a str,
     pub query: &'a Query,
     pub headers: &'a HeaderMap,
@@ -236,10 +240,10 @@ pub(super) struct Signable<'a> {
     pub payload: &'a [u8],
 }
 
-/// Refuses headers that mean something and are not signed: whoever relays the request could have added them.
+/// Rejects unsigned `host` and `x-amz-*` headers, because an intermediary could have added them.
 ///
 /// # Errors
-/// `AccessDenied`, naming them.
+/// `AccessDenied`, which lists the unsigned headers.
 pub(super) fn check_signed_headers(claimed: &Claimed, headers: &HeaderMap) -> S3Result<()> {
     let unsigned = |name: &str| (name == "host" || name.starts_with("x-amz-")) && !claimed.signs(name);
     let missing: Vec<&str> = headers.keys().map(HeaderName::as_str).filter(|name| unsigned(name)).collect();
@@ -250,12 +254,13 @@ pub(super) fn check_signed_headers(claimed: &Claimed, headers: &HeaderMap) -> S3
     Err(S3Error::new(S3Code::AccessDenied, message).detail("HeadersNotSigned", missing.join(", ")))
 }
 
-/// Verifies the signature with the key of its day.
+/// Verifies the signature, using the signing key for the request's date.
 ///
 /// # Errors
-/// `SignatureDoesNotMatch`, with what we signed, so that authors of clients find the difference. Neither tells anything of the secret.
+/// `SignatureDoesNotMatch`, which includes the gateway's canonical request and string to sign so that client authors
+/// can find the difference. Neither reveals anything about the secret.
 pub(super) fn verify(claimed: &Claimed, request: &Signable<'_>, key: &hmac::Key) -> S3Result<()> {
-    // Clients sign the path as they send it, but some encode more for the one than for the other.
+    // Most clients sign the path as they send it, but some percent-encode more characters when signing.
     let canonical = canonical_request(claimed, request, request.path.as_bytes());
     let text = string_to_sign(claimed, &canonical);
     if hmac::verify(key, &text, &claimed.signature).is_ok() {
@@ -304,7 +309,7 @@ fn canonical_request(claimed: &Claimed, request: &Signable<'_>, path: &[u8]) -> 
     text
 }
 
-/// Without blanks at the ends, and with one instead of several in between.
+/// Appends a header value with its ends trimmed and each run of spaces collapsed to one space.
 fn write_trimmed(value: &[u8], out: &mut Vec<u8>) {
     let value = value.trim_ascii();
     if !value.windows(2).any(|pair| pair == b"  ") {
@@ -322,12 +327,13 @@ fn write_trimmed(value: &[u8], out: &mut Vec<u8>) {
 
 fn string_to_sign(claimed: &Claimed, canonical: &[u8]) -> Vec<u8> {
     let mut hash = [0; 64];
-    hex::encode_to_slice(digest::digest(&digest::SHA256, canonical), &mut hash).expect("32 bytes are 64 digits");
+    hex::encode_to_slice(digest::digest(&digest::SHA256, canonical), &mut hash)
+        .expect("32 bytes encode to 64 hex digits");
     let scope = claimed.scope();
     [ALGORITHM.as_bytes(), claimed.date.as_bytes(), scope.as_bytes(), &hash].join(&b'\n')
 }
 
-/// The key of a day, region and service.
+/// Derives the signing key for a day, region and service.
 pub(super) fn signing_key(secret: &[u8], day: &str, region: &str, service: &str) -> hmac::Key {
     let sign = |key: &[u8], text: &str| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), text.as_bytes());
     let mut first = b"AWS4".to_vec();

@@ -1,4 +1,4 @@
-//! Signs requests of tests: written down straight from the specification, without the gate's code.
+//! Signs requests for tests. It follows the specification directly and shares no code with the authenticator.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -10,13 +10,13 @@ use super::Lookup;
 
 pub(crate) const ACCESS_KEY: &str = "AKIAIOSFODNN7EXAMPLE";
 pub(super) const SECRET: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
-/// The moment of AWS's published examples,
+/// The timestamp of AWS's published examples.
 pub(crate) const DATE: &str = "20130524T000000Z";
-/// in milliseconds.
+/// [`DATE`] in milliseconds since the Unix epoch.
 pub(crate) const NOW_MS: u64 = 1_369_353_600_000;
 pub(crate) const SCOPE: &str = "20130524/us-east-1/s3/aws4_request";
 
-/// Knows one access key, that of `alice`.
+/// Returns a fake OM lookup that has one access key, owned by `alice`.
 pub(crate) fn lookup() -> Lookup {
     Box::new(|LookupSecret { access_key, .. }| {
         Box::pin(async move {
@@ -28,7 +28,7 @@ pub(crate) fn lookup() -> Lookup {
     })
 }
 
-/// The signing key of the day of the examples.
+/// Returns the signing key for the date of the examples.
 pub(crate) fn key() -> hmac::Key {
     let mut key = format!("AWS4{SECRET}").into_bytes();
     for part in SCOPE.split('/') {
@@ -37,23 +37,23 @@ pub(crate) fn key() -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, &key)
 }
 
-/// The HMAC of a text under [`key`], in hexadecimal.
+/// Returns the hex-encoded HMAC of `text` under [`key`].
 pub(crate) fn sign(text: &str) -> String {
     hex::encode(hmac::sign(&key(), text.as_bytes()))
 }
 
-/// The signature of version 2 of a text.
+/// Returns the version 2 signature of `text`.
 pub(crate) fn sign_v2(text: &str) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, SECRET.as_bytes());
     STANDARD.encode(hmac::sign(&key, text.as_bytes()))
 }
 
-/// SHA-256, in hexadecimal.
+/// Returns the hex-encoded SHA-256 of `bytes`.
 pub(crate) fn sha256(bytes: &[u8]) -> String {
     hex::encode(digest::digest(&digest::SHA256, bytes))
 }
 
-/// The signature of a request whose path and query are in their canonical form; `signed` names the headers that are signed.
+/// Returns the signature of a request whose path and query are already canonical. `signed` lists the signed headers.
 pub(crate) fn signature(method: &str, path: &str, query: &str, headers: &[(String, String)], signed: &str) -> String {
     let get = |name: &str| headers.iter().find(|(known, _)| known == name).map_or("", |(_, value)| value.trim());
     let lines: String = signed.split(';').map(|name| format!("{name}:{}\n", get(name))).collect();
@@ -62,7 +62,7 @@ pub(crate) fn signature(method: &str, path: &str, query: &str, headers: &[(Strin
     sign(&format!("AWS4-HMAC-SHA256\n{}\n{SCOPE}\n{}", get("x-amz-date"), sha256(canonical.as_bytes())))
 }
 
-/// `Authorization` with this signature.
+/// Returns an `Authorization` header value with this signature.
 pub(crate) fn authorization(signed: &str, signature: &str) -> String {
     format!("AWS4-HMAC-SHA256 Credential={ACCESS_KEY}/{SCOPE},SignedHeaders={signed},Signature={signature}")
 }

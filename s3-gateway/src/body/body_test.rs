@@ -1,4 +1,4 @@
-//! Bodies against what their headers say.
+//! Tests that bodies are verified against their headers.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use ozone_md5::md5;
@@ -21,7 +21,7 @@ fn body(headers: &[(&str, &str)], hash: &str, pieces: &[&str]) -> S3Result<Body>
 async fn read(body: &mut Body) -> S3Result<Vec<u8>> {
     let mut data = Vec::new();
     while let Some(piece) = body.next().await? {
-        assert!(body.digests().is_none(), "nothing is verified before the end");
+        assert!(body.digests().is_none(), "digests must not be available before the end");
         data.extend_from_slice(&piece);
     }
     Ok(data)
@@ -32,7 +32,7 @@ async fn check(headers: &[(&str, &str)], hash: &str, pieces: &[&str], expected: 
         Ok(mut body) => {
             let outcome = read(&mut body).await;
             if let Err(error) = &outcome {
-                assert_eq!(body.next().await.unwrap_err().code, error.code, "an error stays");
+                assert_eq!(body.next().await.unwrap_err().code, error.code, "later reads must return the same error");
                 assert!(body.digests().is_none());
             }
             outcome.map(|_| ())
@@ -172,7 +172,7 @@ async fn digests_are_there_at_the_end() {
     let kept = Some(hasher.finish());
     let expected = Digests { md5: Some(md5(BODY.as_bytes())), sha256: None, named: None, kept };
     assert_eq!(plain.digests(), Some(expected));
-    assert_eq!(plain.next().await.unwrap(), None, "the end stays");
+    assert_eq!(plain.next().await.unwrap(), None, "reads after the end must return None");
 
     let headers = [("content-length", "11"), ("x-amz-checksum-crc32", "DUoRhQ==")];
     let mut announced = body(&headers, SHA256, &[BODY]).unwrap();

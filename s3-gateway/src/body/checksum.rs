@@ -1,4 +1,5 @@
-//! The five checksums of S3 (User Guide, "Checking object integrity"): names, values, and computing them piece by piece.
+//! The five S3 checksum algorithms (User Guide, "Checking object integrity"): their names, values and incremental
+//! computation.
 
 use std::fmt;
 
@@ -10,7 +11,7 @@ use ozone_client::proto::om::v1 as om;
 use ring::digest;
 use sha1::Digest as _;
 
-/// A kind of checksum. The numbers are those of the OM's messages.
+/// A checksum algorithm. The discriminants match the numbers in OM messages.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u32)]
 pub(crate) enum Algorithm {
@@ -28,25 +29,25 @@ static SHA1: HeaderName = HeaderName::from_static("x-amz-checksum-sha1");
 static SHA256: HeaderName = HeaderName::from_static("x-amz-checksum-sha256");
 
 impl Algorithm {
-    /// All of them.
+    /// All supported algorithms.
     pub const ALL: [Self; 5] = [Self::Crc32, Self::Crc32c, Self::Crc64Nvme, Self::Sha1, Self::Sha256];
 
-    /// The algorithm of a number in an OM's message; `None` for 0 and for numbers that this build does not know.
+    /// Returns the algorithm for a number in an OM message, or `None` for 0 and for numbers unknown to this version.
     pub fn from_number(number: u32) -> Option<Self> {
         Self::ALL.into_iter().find(|algorithm| *algorithm as u32 == number)
     }
 
-    /// The algorithm of a name as in `x-amz-sdk-checksum-algorithm`, in whatever case.
+    /// Parses a name as used in `x-amz-sdk-checksum-algorithm`, ignoring case.
     pub fn from_name(name: &[u8]) -> Option<Self> {
         Self::ALL.into_iter().find(|algorithm| name.eq_ignore_ascii_case(algorithm.name().as_bytes()))
     }
 
-    /// The algorithm whose header or trailer has this name, in whatever case.
+    /// Returns the algorithm whose header or trailer has this name, ignoring case.
     pub fn from_header(name: &[u8]) -> Option<Self> {
         Self::ALL.into_iter().find(|algorithm| name.eq_ignore_ascii_case(algorithm.header().as_str().as_bytes()))
     }
 
-    /// As S3 names it: `CRC32C`.
+    /// Returns the algorithm's name in S3, such as `CRC32C`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Crc32 => "CRC32",
@@ -57,7 +58,7 @@ impl Algorithm {
         }
     }
 
-    /// The element that holds a value of it in documents: `ChecksumCRC32C`.
+    /// Returns the name of the XML element that holds the checksum, such as `ChecksumCRC32C`.
     pub const fn element(self) -> &'static str {
         match self {
             Self::Crc32 => "ChecksumCRC32",
@@ -68,7 +69,7 @@ impl Algorithm {
         }
     }
 
-    /// The header, and trailer, that holds a value of it.
+    /// Returns the name of the header or trailer that holds the checksum.
     pub fn header(self) -> &'static HeaderName {
         match self {
             Self::Crc32 => &CRC32,
@@ -79,7 +80,7 @@ impl Algorithm {
         }
     }
 
-    /// Bytes of a value.
+    /// Returns the length of a checksum in bytes.
     pub const fn length(self) -> usize {
         match self {
             Self::Crc32 | Self::Crc32c => 4,
@@ -89,13 +90,13 @@ impl Algorithm {
         }
     }
 
-    /// Whether the checksum of a whole can be computed from those of its parts.
+    /// Returns whether this is a CRC, for which an object's checksum can be computed from the checksums of its parts.
     pub const fn is_crc(self) -> bool {
         matches!(self, Self::Crc32 | Self::Crc32c | Self::Crc64Nvme)
     }
 }
 
-/// A checksum of some bytes; of bytes as such, never a composite one.
+/// A checksum computed directly over data. It is never a composite checksum of multipart upload parts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Checksum {
     algorithm: Algorithm,
@@ -103,36 +104,36 @@ pub(crate) struct Checksum {
 }
 
 impl Checksum {
-    /// Takes a value of the algorithm's length.
+    /// Creates a checksum. Returns `None` if `value` has the wrong length for the algorithm.
     pub fn new(algorithm: Algorithm, value: &[u8]) -> Option<Self> {
         let mut bytes = [0; 32];
         bytes.get_mut(..algorithm.length()).filter(|place| place.len() == value.len())?.copy_from_slice(value);
         Some(Self { algorithm, bytes })
     }
 
-    /// Reads base64, as headers and documents hold it. `None` where it is malformed or of another length.
+    /// Parses the base64 form used in headers and XML. Returns `None` if it is malformed or has the wrong length.
     pub fn from_base64(algorithm: Algorithm, text: &[u8]) -> Option<Self> {
         let mut bytes = [0; 36];
         let length = STANDARD.decode_slice(text, &mut bytes).ok()?;
         Self::new(algorithm, bytes.get(..length)?)
     }
 
-    /// Which kind it is.
+    /// Returns the algorithm.
     pub const fn algorithm(&self) -> Algorithm {
         self.algorithm
     }
 
-    /// The value, most significant byte first.
+    /// Returns the value, most significant byte first.
     pub fn value(&self) -> &[u8] {
         &self.bytes[..self.algorithm.length()]
     }
 
-    /// The value as headers and documents hold it.
+    /// Returns the base64 form used in headers and XML.
     pub fn to_base64(self) -> String {
         STANDARD.encode(self.value())
     }
 
-    /// As the OM keeps it.
+    /// Converts the checksum to the OM's format.
     pub fn to_om(self) -> om::Checksum {
         let value = bytes::Bytes::copy_from_slice(self.value());
         om::Checksum { algorithm: self.algorithm as u32, value, composite: false, parts: 0 }
@@ -145,7 +146,7 @@ impl fmt::Debug for Checksum {
     }
 }
 
-/// Computes one checksum over bytes that come in pieces.
+/// Computes one checksum incrementally.
 pub(crate) enum Hasher {
     Crc(Algorithm, crc_fast::Digest),
     Sha1(sha1::Sha1),
@@ -153,7 +154,7 @@ pub(crate) enum Hasher {
 }
 
 impl Hasher {
-    /// Begins.
+    /// Creates a hasher for `algorithm`.
     pub fn new(algorithm: Algorithm) -> Self {
         match algorithm {
             Algorithm::Crc32 => Self::Crc(algorithm, crc_fast::Digest::new(CrcAlgorithm::Crc32IsoHdlc)),
@@ -164,7 +165,7 @@ impl Hasher {
         }
     }
 
-    /// Takes the next bytes.
+    /// Adds bytes to the checksum.
     pub fn update(&mut self, bytes: &[u8]) {
         match self {
             Self::Crc(_, digest) => digest.update(bytes),
@@ -173,7 +174,7 @@ impl Hasher {
         }
     }
 
-    /// The checksum of all that came.
+    /// Returns the checksum of all added bytes.
     pub fn finish(self) -> Checksum {
         let mut bytes = [0; 32];
         let algorithm = match self {
@@ -202,7 +203,7 @@ mod tests {
 
     #[test]
     fn known_values() {
-        // Check values of the catalogue of CRCs, and FIPS 180's of "abc".
+        // The check values from the CRC catalog, and the FIPS 180 digests of "abc".
         for (algorithm, bytes, expected) in [
             (Algorithm::Crc32, "123456789", "cbf43926"),
             (Algorithm::Crc32c, "123456789", "e3069283"),

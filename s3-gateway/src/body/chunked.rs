@@ -1,46 +1,48 @@
-//! `aws-chunked` bodies, decoded and verified (S3 API Reference, "Signature calculations: transferring payload in multiple chunks" and
-//! "… trailing headers").
+//! Decodes and verifies `aws-chunked` bodies (S3 API Reference, "Signature calculations: transferring payload in
+//! multiple chunks" and "… trailing headers").
 //!
 //! ```text
 //!   size ──▶ data ──▶ end of data ──▶ size …          1000;chunk-signature=<64 hex> CRLF <4096 bytes> CRLF
 //!    └── size 0 ──▶ trailers ──▶ done                 0;chunk-signature=<64 hex> CRLF name:value CRLF … CRLF
 //! ```
-//! Pure: bytes in, bytes out. Data is given out before its chunk's signature was seen; whoever keeps it does so only after
-//! [`Decoder::finish`], which says that every signature held, the length is the announced one, and nothing followed.
+//! The decoder performs no I/O. It returns data before verifying the signature of that data's chunk, so the caller must
+//! not commit the data until [`Decoder::finish`] succeeds. Success means that every signature matched, the length
+//! equals the declared length, and no bytes followed the body.
 
 use bytes::Bytes;
 use ring::{digest, hmac};
 
-// LIMIT: bytes of a chunk's first line; a size and a signature take 99.
+// LIMIT: maximum length of a chunk header line, in bytes. A size and a signature need 99.
 pub(super) const LINE_MAX: usize = 192;
-// LIMIT: bytes of all trailers.
+// LIMIT: maximum total length of the trailers, in bytes.
 pub(super) const TRAILERS_MAX: usize = 4096;
 
-/// What is wrong with a body.
+/// An error in an `aws-chunked` body.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum ChunkError {
-    /// It does not follow the framing.
+    /// The framing is invalid.
     Malformed(&'static str),
-    /// A chunk's or the trailers' signature is another.
+    /// The signature of a chunk or of the trailers does not match.
     Signature,
-    /// More or fewer bytes than announced.
+    /// The payload is longer or shorter than declared.
     Length,
-    /// Trailers that are malformed, repeated, not announced, or too long.
+    /// The trailers are malformed, duplicated, undeclared or too long.
     Trailer(&'static str),
 }
 
-/// Verifies the chain of signatures that begins with that of the request.
+/// Verifies the chain of chunk signatures, which starts from the request's signature.
 #[derive(Clone)]
 pub(crate) struct ChunkSigner {
     key: hmac::Key,
-    /// `<date>\n<scope>\n`, as strings to sign have it.
+    /// `<date>\n<scope>\n`, as it appears in each string to sign.
     date_and_scope: String,
-    /// Hexadecimal.
+    /// The previous signature in the chain, hex-encoded.
     previous: [u8; 64],
 }
 
 impl ChunkSigner {
-    /// Goes on from the request's signature. `date` is that of `x-amz-date`, `scope` that of the credential without the access key.
+    /// Starts a chain from `seed`, the request's signature. `date` is the value of `x-amz-date`, and `scope` is the
+    /// credential without the access key.
     pub fn new(key: hmac::Key, date: &str, scope: &str, seed: &[u8; 32]) -> Self {
         Self { key, date_and_scope: format!("{date}\n{scope}\n"), previous: hex_of(seed) }
     }
@@ -61,12 +63,12 @@ impl ChunkSigner {
     }
 }
 
-/// SHA-256 of no bytes.
+/// The hex-encoded SHA-256 of empty input.
 pub(crate) const EMPTY_SHA256: &[u8; 64] = b"e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
 fn hex_of(bytes: &[u8]) -> [u8; 64] {
     let mut text = [0; 64];
-    hex::encode_to_slice(bytes, &mut text).expect("32 bytes are 64 digits");
+    hex::encode_to_slice(bytes, &mut text).expect("32 bytes encode to 64 hex digits");
     text
 }
 
@@ -79,28 +81,29 @@ enum State {
     Done,
 }
 
-/// Takes an `aws-chunked` body apart.
+/// An incremental decoder for an `aws-chunked` body.
 pub(crate) struct Decoder {
     state: State,
     signer: Option<ChunkSigner>,
-    /// Signature of the chunk being read, and the hash of its bytes so far.
+    /// The signature of the current chunk. `hash` covers the chunk's bytes so far.
     signature: [u8; 32],
     hash: Option<digest::Context>,
-    /// Bytes that are still to come, by the announced length.
+    /// Number of payload bytes still expected, according to the declared length.
     left: u64,
     line: Vec<u8>,
-    /// Whether trailers may come.
+    /// Whether the request declared trailers.
     trailing: bool,
     trailers: Vec<(String, String)>,
-    /// `name:value\n` of each trailer, as signed.
+    /// `name:value\n` for each trailer, which is the text that the trailer signature covers.
     trailer_text: String,
     trailer_signature: Option<[u8; 32]>,
-    /// An empty line came between trailers and their signature.
+    /// Whether an empty line was seen between the trailers and their signature.
     gap: bool,
 }
 
 impl Decoder {
-    /// For a body of `length` bytes once decoded. With a signer, every chunk and the trailers must be signed.
+    /// Creates a decoder for a body whose decoded length is `length` bytes. If a verifier is given, every chunk and the
+    /// trailers must be signed.
     pub fn new(length: u64, signer: Option<ChunkSigner>, trailing: bool) -> Self {
         Self {
             state: State::Size,
@@ -117,13 +120,13 @@ impl Decoder {
         }
     }
 
-    /// Takes from the front of `input`, up to and including the next piece of data. `None` where all of `input` was taken and
-    /// gave no more data.
+    /// Consumes `input` up to and including the next fragment of payload, and returns that fragment. Returns `None` if
+    /// all of `input` was consumed without yielding payload.
     pub fn next(&mut self, input: &mut Bytes) -> Result<Option<Bytes>, ChunkError> {
         while !input.is_empty() {
             match self.state {
                 State::Size => {
-                    if self.take_line(input, LINE_MAX, ChunkError::Malformed("a chunk's first line is too long"))? {
+                    if self.take_line(input, LINE_MAX, ChunkError::Malformed("a chunk header is too long"))? {
                         self.begin_chunk()?;
                     }
                 }
@@ -155,17 +158,18 @@ impl Decoder {
                         self.trailer_line()?;
                     }
                 }
-                State::Done => return Err(ChunkError::Malformed("bytes follow the last chunk")),
+                State::Done => return Err(ChunkError::Malformed("unexpected bytes after the last chunk")),
             }
         }
         Ok(None)
     }
 
-    /// To be called when the body has ended. The trailers, names in lower case.
+    /// Checks that the body is complete, and returns its trailers with lowercase names. Call this at the end of the
+    /// input.
     pub fn finish(&mut self) -> Result<Vec<(String, String)>, ChunkError> {
         match self.state {
             State::Done => {}
-            // Some clients leave the last CRLF out where there are no trailers.
+            // Some clients omit the final CRLF if there are no trailers.
             State::Trailers if self.line.is_empty() && self.trailers.is_empty() && !self.trailing => {}
             _ => return Err(ChunkError::Length),
         }
@@ -175,7 +179,8 @@ impl Decoder {
         Ok(std::mem::take(&mut self.trailers))
     }
 
-    /// Moves bytes up to LF into `line`; true when there is a whole one, which is then without its LF.
+    /// Moves bytes up to the next LF into `line`. Returns true if `line` is now complete, in which case the LF is
+    /// removed.
     fn take_line(&mut self, input: &mut Bytes, max: usize, too_long: ChunkError) -> Result<bool, ChunkError> {
         let end = input.iter().position(|byte| *byte == b'\n');
         let take = end.map_or(input.len(), |end| end + 1);
@@ -190,10 +195,8 @@ impl Decoder {
     }
 
     fn begin_chunk(&mut self) -> Result<(), ChunkError> {
-        let line = self
-            .line
-            .strip_suffix(b"\r")
-            .ok_or(ChunkError::Malformed("a chunk's first line does not end with CRLF"))?;
+        let line =
+            self.line.strip_suffix(b"\r").ok_or(ChunkError::Malformed("a chunk header does not end with CRLF"))?;
         let (digits, extension) = match line.iter().position(|byte| *byte == b';') {
             Some(at) => (&line[..at], Some(&line[at + 1..])),
             None => (line, None),
@@ -208,7 +211,9 @@ impl Decoder {
             }
             (Some(_), None) => return Err(ChunkError::Malformed("a chunk has no chunk-signature")),
             (None, None) => {}
-            (None, Some(_)) => return Err(ChunkError::Malformed("a chunk is signed, but the request says unsigned")),
+            (None, Some(_)) => {
+                return Err(ChunkError::Malformed("a chunk is signed, but the payload is declared unsigned"));
+            }
         }
         self.line.clear();
         if size > self.left {
@@ -229,7 +234,7 @@ impl Decoder {
         signer.verify("AWS4-HMAC-SHA256-PAYLOAD", &[EMPTY_SHA256, &hash], &self.signature)
     }
 
-    /// One line after the last chunk: a trailer, their signature, or the empty line that ends the body.
+    /// Handles one line after the last chunk: a trailer, the trailer signature, or the empty line that ends the body.
     fn trailer_line(&mut self) -> Result<(), ChunkError> {
         let line = std::mem::take(&mut self.line);
         let line = line.strip_suffix(b"\r").unwrap_or(&line);
@@ -239,7 +244,7 @@ impl Decoder {
                 self.state = State::Done;
                 return Ok(());
             }
-            // Some clients write an empty line between trailers and their signature; one is enough.
+            // Some clients send an empty line between the trailers and their signature. Accept at most one.
             if self.gap || self.trailers.is_empty() {
                 return Err(ChunkError::Trailer("the trailers are not signed"));
             }
@@ -247,14 +252,14 @@ impl Decoder {
             return Ok(());
         }
         if !self.trailing || self.trailer_signature.is_some() {
-            return Err(ChunkError::Trailer("a trailer that was not announced"));
+            return Err(ChunkError::Trailer("unexpected trailer"));
         }
-        let text = std::str::from_utf8(line).map_err(|_| ChunkError::Trailer("a trailer is not text"))?;
+        let text = std::str::from_utf8(line).map_err(|_| ChunkError::Trailer("a trailer is not valid UTF-8"))?;
         let (name, value) = text.split_once(':').ok_or(ChunkError::Trailer("a trailer has no colon"))?;
         let (name, value) = (name.trim().to_ascii_lowercase(), value.trim());
         if name == "x-amz-trailer-signature" {
             let Some(signer) = &mut self.signer else {
-                return Err(ChunkError::Trailer("trailers are signed, but the request says unsigned"));
+                return Err(ChunkError::Trailer("the trailers are signed, but the payload is declared unsigned"));
             };
             let mut signature = [0; 32];
             hex::decode_to_slice(value, &mut signature).map_err(|_| ChunkError::Signature)?;
@@ -264,7 +269,7 @@ impl Decoder {
             return Ok(());
         }
         if self.trailers.iter().any(|(known, _)| *known == name) {
-            return Err(ChunkError::Trailer("a trailer comes twice"));
+            return Err(ChunkError::Trailer("duplicate trailer"));
         }
         for piece in [&name, ":", value, "\n"] {
             self.trailer_text.push_str(piece);
@@ -274,7 +279,7 @@ impl Decoder {
     }
 }
 
-/// Hexadecimal without sign or prefix, at most 16 digits.
+/// Parses a chunk size: at most 16 hex digits, without a sign or prefix.
 fn parse_size(digits: &[u8]) -> Option<u64> {
     if digits.is_empty() || digits.len() > 16 {
         return None;

@@ -1,4 +1,4 @@
-//! The decoder against AWS's published examples, however they are split, and against framing that is wrong.
+//! Tests the decoder with AWS's published examples, split in various ways, and with invalid framing.
 
 use proptest::prelude::*;
 
@@ -17,7 +17,7 @@ fn signer(seed: &str) -> ChunkSigner {
 
 type Outcome = Result<(Vec<u8>, Vec<(String, String)>), ChunkError>;
 
-/// Feeds a body in pieces of these lengths, over and over.
+/// Decodes a body that is fed in fragments, cycling through `lengths` for the fragment sizes.
 fn decode(body: &[u8], lengths: &[usize], length: u64, signer: Option<ChunkSigner>, trailing: bool) -> Outcome {
     let mut decoder = Decoder::new(length, signer, trailing);
     let mut data = Vec::new();
@@ -37,7 +37,7 @@ fn decode(body: &[u8], lengths: &[usize], length: u64, signer: Option<ChunkSigne
     Ok((data, decoder.finish()?))
 }
 
-/// A body as the published examples have it: 65 KiB of `a` in two chunks.
+/// Builds the body of the published examples: 65 KiB of `a` in two chunks.
 fn example(signatures: [&str; 3], trailers: &str) -> Vec<u8> {
     let mut body = Vec::new();
     for (length, signature) in [65_536, 1024, 0].into_iter().zip(signatures) {
@@ -104,9 +104,9 @@ fn trailers_that_are_wrong_are_refused() {
         (&TRAILERS.replace("sOO8", "sOO9"), Err(ChunkError::Signature)),
         (&TRAILERS.replace("crc32c", "crc32d"), Err(ChunkError::Signature)),
         (&TRAILERS.replace("d81f", "d81g"), Err(ChunkError::Signature)),
-        (&format!("{TRAILERS}a:b\r\n"), trailer("a trailer that was not announced")),
+        (&format!("{TRAILERS}a:b\r\n"), trailer("unexpected trailer")),
         (&format!("no colon\r\n{TRAILERS}"), trailer("a trailer has no colon")),
-        (&format!("{}{TRAILERS}", &TRAILERS[..32]), trailer("a trailer comes twice")),
+        (&format!("{}{TRAILERS}", &TRAILERS[..32]), trailer("duplicate trailer")),
         (&format!("a:{}\r\n", "b".repeat(TRAILERS_MAX)), trailer("the trailers are too long")),
         ("a:b\r\n\r\n\r\n", trailer("the trailers are not signed")),
     ] {
@@ -129,7 +129,7 @@ fn whatever_is_changed_after_signing_is_noticed() {
         let outcome = decode(&body, &[4096], 66_560, Some(signer(SEED)), false);
         assert_eq!(outcome.map(|_| ()), Err(ChunkError::Signature), "byte {at}");
     }
-    // The second chunk before the first, one left out, one twice.
+    // Swap the two chunks, or omit one of them.
     let (first, second) = (&good[..header + 65_538], &good[header + 65_538..good.len() - 88 - 2]);
     let last = &good[good.len() - 88 - 2 + 2..];
     for body in [[second, first, last].concat(), [first, last].concat(), [second, last].concat()] {
@@ -163,27 +163,27 @@ fn framing_that_is_wrong_is_refused() {
         ("+5\r\nhello", malformed("a chunk's size is not hexadecimal")),
         ("-1\r\nhello", malformed("a chunk's size is not hexadecimal")),
         ("\r\nhello", malformed("a chunk's size is not hexadecimal")),
-        ("5\nhello", malformed("a chunk's first line does not end with CRLF")),
+        ("5\nhello", malformed("a chunk header does not end with CRLF")),
         ("5\r\nhello0\r\n", malformed("a chunk's data does not end with CRLF")),
         ("5\r\nhello\n\r\n", malformed("a chunk's data does not end with CRLF")),
-        ("5;chunk-signature=00\r\nhello", malformed("a chunk is signed, but the request says unsigned")),
-        ("5\r\nhello\r\n0\r\n\r\nmore", malformed("bytes follow the last chunk")),
-        ("5\r\nhello\r\n0\r\n\r\n\n", malformed("bytes follow the last chunk")),
+        ("5;chunk-signature=00\r\nhello", malformed("a chunk is signed, but the payload is declared unsigned")),
+        ("5\r\nhello\r\n0\r\n\r\nmore", malformed("unexpected bytes after the last chunk")),
+        ("5\r\nhello\r\n0\r\n\r\n\n", malformed("unexpected bytes after the last chunk")),
         (
             "5\r\nhello\r\n0\r\nx-amz-trailer-signature:00\r\n\r\n",
-            Err(ChunkError::Trailer("trailers are signed, but the request says unsigned")),
+            Err(ChunkError::Trailer("the trailers are signed, but the payload is declared unsigned")),
         ),
     ] {
         check(body, expected);
     }
-    check(&"0".repeat(LINE_MAX + 1), malformed("a chunk's first line is too long"));
+    check(&"0".repeat(LINE_MAX + 1), malformed("a chunk header is too long"));
     let unannounced = decode(b"0\r\na:b\r\n\r\n", &[9], 0, None, false);
-    assert_eq!(unannounced, Err(ChunkError::Trailer("a trailer that was not announced")));
+    assert_eq!(unannounced, Err(ChunkError::Trailer("unexpected trailer")));
     let unsigned = decode(b"5\r\nhello\r\n0\r\n\r\n", &[9], 5, Some(signer(SEED)), false);
     assert_eq!(unsigned.map(|_| ()), malformed("a chunk has no chunk-signature"));
 }
 
-/// A well-formed signed body of these chunks, with the chain of signatures computed by hand.
+/// Builds a valid signed body from these chunks, computing the signature chain independently of the decoder.
 fn signed(chunks: &[Vec<u8>], trailers: &[(String, String)]) -> Vec<u8> {
     let mut previous = SEED.to_owned();
     let mut body = Vec::new();
@@ -210,7 +210,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn any_split_decodes_to_the_same(
+    fn result_does_not_depend_on_split(
         chunks in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..200), 0..6),
         lengths in proptest::collection::vec(1_usize..300, 1..5),
         with_trailers in any::<bool>(),
@@ -223,7 +223,7 @@ proptest! {
     }
 
     #[test]
-    fn any_changed_byte_of_a_signed_body_is_noticed(
+    fn detects_bit_flip_in_signed_body(
         chunks in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 1..50), 1..4),
         at in any::<prop::sample::Index>(),
         bit in 0_u8..8,
@@ -233,7 +233,7 @@ proptest! {
         let at = at.index(body.len());
         body[at] ^= 1_u8 << bit;
         if let Ok((decoded, _)) = decode(&body, &[17], data.len() as u64, Some(signer(SEED)), false) {
-            // Digits of sizes and signatures have two cases.
+            // Only a change of case in a hex digit of a size or signature may be accepted.
             prop_assert_eq!(decoded, data, "byte {}", at);
             prop_assert_eq!(bit, 5);
         }
@@ -245,7 +245,7 @@ fn arbitrary_bodies_are_decoded_or_refused() {
     let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/chunked");
     let words: [&[u8]; 5] = [b"\r\n", b"0\r\n\r\n", b";chunk-signature=", b"x-amz-checksum-crc32:", b"5\r\nhello\r\n"];
     ozone_fuzz::fuzz(corpus, &words, |bytes| {
-        // The first byte says how the request announced the body, the second how it is split.
+        // The first byte selects the declared length, signing and trailers. The second selects the fragment size.
         let (&[mode, split], body) = bytes.split_first_chunk().unwrap_or((&[0, 0], &[]));
         let length = u64::from(mode >> 2);
         let signer = (mode & 1 == 1).then(|| signer(SEED));

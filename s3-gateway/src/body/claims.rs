@@ -1,4 +1,4 @@
-//! What a request's headers say about its body.
+//! Parses the length, hashes and checksum that a request's headers declare for its body.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,33 +15,33 @@ static DECODED_LENGTH: HeaderName = HeaderName::from_static("x-amz-decoded-conte
 static TRAILER: HeaderName = HeaderName::from_static("x-amz-trailer");
 static SDK_ALGORITHM: HeaderName = HeaderName::from_static("x-amz-sdk-checksum-algorithm");
 
-/// How the body is bound to the signature: `x-amz-content-sha256`.
+/// How the signature covers the body, as declared in `x-amz-content-sha256`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ContentHash {
-    /// It is not.
+    /// The signature does not cover the body.
     Unsigned,
-    /// By the hash of its bytes.
+    /// The signature covers this SHA-256 of the body.
     Sha256([u8; 32]),
-    /// It comes in chunks; whether they are signed is known by the signer that [`Claims`] has.
+    /// The body is `aws-chunked`. The chunks are signed if [`BodyClaims`] has a verifier.
     Chunks {
-        /// Trailers follow.
+        /// Whether trailers follow the last chunk.
         trailing: bool,
     },
 }
 
-/// `x-amz-content-sha256`, read.
+/// The parsed `x-amz-content-sha256` header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct HashHeader {
     pub hash: ContentHash,
-    /// Chunks and trailers are signed.
+    /// Whether the chunks and trailers are signed.
     pub signed_chunks: bool,
 }
 
 impl HashHeader {
-    /// Reads the header's value.
+    /// Parses the header's value.
     ///
     /// # Errors
-    /// `InvalidArgument` where it is neither a hash nor one of the known words; `NotImplemented` for SigV4A.
+    /// `InvalidArgument` if the value is neither a hash nor a known keyword. `NotImplemented` for SigV4A.
     pub fn parse(value: &[u8]) -> S3Result<Self> {
         let chunks = |trailing, signed_chunks| Ok(Self { hash: ContentHash::Chunks { trailing }, signed_chunks });
         match value {
@@ -67,7 +67,7 @@ impl HashHeader {
     }
 }
 
-/// Where the checksum of the bytes stands.
+/// The location of the checksum that the client sends for the body.
 #[derive(Clone, Debug)]
 enum Announced {
     Nowhere,
@@ -75,28 +75,28 @@ enum Announced {
     Trailer(Algorithm),
 }
 
-/// Everything that is verified before a body's end is told.
+/// The properties that a request declares for its body. All are verified before the end of the body is reported.
 pub(crate) struct Claims {
-    /// Payload bytes.
+    /// The payload length in bytes.
     pub length: Option<u64>,
-    /// Fewest and most payload bytes that a form's policy allows.
+    /// The minimum and maximum payload length that a form's policy allows.
     pub between: Option<(u64, u64)>,
     pub hash: ContentHash,
-    /// For signed chunks.
+    /// Verifies the chunk signatures, if the chunks are signed.
     pub signer: Option<Box<ChunkSigner>>,
     pub md5: Option<[u8; 16]>,
     checksum: Announced,
-    /// Trailers that `x-amz-trailer` names, in lower case.
+    /// The lowercase trailer names listed in `x-amz-trailer`.
     trailers: Vec<String>,
 }
 
 impl Claims {
-    /// Reads the headers. `with_checksum` says whether `x-amz-checksum-*` is about this body: at CompleteMultipartUpload it is about the
-    /// object.
+    /// Parses the headers. `with_checksum` is true if `x-amz-checksum-*` describes this body; in
+    /// CompleteMultipartUpload it describes the object instead.
     ///
     /// # Errors
-    /// `InvalidDigest`, `InvalidRequest`, `InvalidArgument`, `MissingContentLength`: what is malformed, missing or contradicts itself.
-    /// `NotImplemented` for a trailer that would not be verified.
+    /// `InvalidDigest`, `InvalidRequest`, `InvalidArgument` or `MissingContentLength` for malformed, missing or
+    /// contradictory headers. `NotImplemented` for a trailer that the gateway cannot verify.
     pub fn read(
         headers: &HeaderMap,
         hash: HashHeader,
@@ -111,7 +111,7 @@ impl Claims {
                 None => {
                     return Err(S3Error::new(
                         S3Code::MissingContentLength,
-                        "a header x-amz-decoded-content-length is needed",
+                        "missing required header x-amz-decoded-content-length",
                     ));
                 }
                 some => some,
@@ -132,7 +132,7 @@ impl Claims {
         for value in headers.get_all(&CONTENT_MD5) {
             let claimed = parse_md5(value.as_bytes()).ok_or(S3Code::InvalidDigest)?;
             if md5.replace(claimed).is_some() {
-                return Err(S3Error::new(S3Code::InvalidDigest, "one Content-MD5 header is expected, several came"));
+                return Err(S3Error::new(S3Code::InvalidDigest, "the request has more than one Content-MD5 header"));
             }
         }
         let trailers = match headers.get(&TRAILER) {
@@ -143,7 +143,7 @@ impl Claims {
         Ok(Self { length, between: None, hash, signer, md5, checksum, trailers })
     }
 
-    /// The kind of checksum that comes, or came, with the body.
+    /// Returns the algorithm of the checksum that the client sends in a header or trailer.
     pub fn algorithm(&self) -> Option<Algorithm> {
         match &self.checksum {
             Announced::Nowhere => None,
@@ -152,18 +152,18 @@ impl Claims {
         }
     }
 
-    /// The value that the payload must have, once the trailers are there.
+    /// Returns the checksum that the payload must have, given the received trailers.
     pub fn expected_checksum(&self, trailers: &[(String, String)]) -> S3Result<Option<Checksum>> {
         let malformed = |message| S3Error::new(S3Code::MalformedTrailerError, message);
         if trailers.iter().any(|(name, _)| !self.trailers.contains(name)) {
-            return Err(malformed("a trailer came that x-amz-trailer does not name"));
+            return Err(malformed("received a trailer that is not listed in x-amz-trailer"));
         }
         match &self.checksum {
             Announced::Nowhere => Ok(None),
             Announced::Header(checksum) => Ok(Some(*checksum)),
             Announced::Trailer(algorithm) => {
                 let value = trailers.iter().find(|(name, _)| name == algorithm.header().as_str());
-                let (_, value) = value.ok_or_else(|| malformed("the trailer that x-amz-trailer names did not come"))?;
+                let (_, value) = value.ok_or_else(|| malformed("the trailer listed in x-amz-trailer is missing"))?;
                 Checksum::from_base64(*algorithm, value.as_bytes()).map(Some).ok_or_else(|| invalid_value(*algorithm))
             }
         }
@@ -195,23 +195,23 @@ fn announced(headers: &HeaderMap, trailers: &[String]) -> S3Result<Announced> {
     if count > 1 {
         return Err(S3Error::new(
             S3Code::InvalidRequest,
-            "one x-amz-checksum- header or trailer is expected, several came",
+            "the request has more than one x-amz-checksum-* header or trailer",
         ));
     }
     if let Some(value) = headers.get(&SDK_ALGORITHM) {
         let named = Algorithm::from_name(value.as_bytes()).ok_or_else(|| {
-            S3Error::invalid_argument(SDK_ALGORITHM.as_str(), value.as_bytes(), "the checksum algorithm is not known")
+            S3Error::invalid_argument(SDK_ALGORITHM.as_str(), value.as_bytes(), "unknown checksum algorithm")
         })?;
         let sent = match &found {
             Announced::Nowhere => None,
             Announced::Header(checksum) => Some(checksum.algorithm()),
             Announced::Trailer(algorithm) => Some(*algorithm),
         };
-        // Content-MD5 alone satisfies those that announce an algorithm and send none.
+        // Some clients declare an algorithm but send only Content-MD5. Accept these requests.
         if sent != Some(named) && (sent.is_some() || !headers.contains_key(&CONTENT_MD5)) {
             return Err(S3Error::new(
                 S3Code::InvalidRequest,
-                "x-amz-sdk-checksum-algorithm is given, but no x-amz-checksum- header or x-amz-trailer of this algorithm",
+                "x-amz-sdk-checksum-algorithm requires a matching x-amz-checksum-* header or x-amz-trailer",
             ));
         }
     }
@@ -237,7 +237,7 @@ fn parse_md5(text: &[u8]) -> Option<[u8; 16]> {
     bytes.get(..length)?.try_into().ok()
 }
 
-/// Names in `x-amz-trailer`, separated by commas.
+/// Parses the comma-separated names in `x-amz-trailer`.
 fn names(value: &[u8]) -> S3Result<Vec<String>> {
     let text = std::str::from_utf8(value)
         .map_err(|_| S3Error::invalid_argument(TRAILER.as_str(), value, "x-amz-trailer is not a list of names"))?;

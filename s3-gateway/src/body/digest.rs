@@ -1,11 +1,13 @@
-//! All hashes of a body, in one pass while it streams on.
+//! Computes all hashes of a body in one streaming pass.
 //!
-//! Small bodies are hashed where they are: handing them over would cost more. From [`INLINE_MAX`] on batches of [`BATCH`] bytes go
-//! to threads that may block, one at a time and in order, while the next one gathers and the datanodes take what came before. So a
-//! body holds at most two batches here, whatever its length.
+//! Small bodies are hashed on the caller's thread, because offloading would cost more than hashing. Beyond
+//! [`INLINE_MAX`] bytes, batches of [`BATCH_SIZE`] bytes go to blocking threads, one batch at a time and in order.
+//! Meanwhile the next batch fills, and the datanodes write the earlier data. A body therefore holds at most two batches
+//! here, regardless of its length.
 //!
-//! MD5 takes the longest, and each of its steps waits for the one before. So it runs apart from the SHAs, together with other bodies' on one
-//! thread ([`Pool`]), once one of them can go on no more without it. CRCs take a hundredth of its time and are never handed over.
+//! MD5 is the slowest hash, and each of its steps depends on the previous one. It therefore runs separately from the
+//! SHAs: once a body has to wait for its MD5, a [`Pool`] thread hashes the batches of several bodies together. CRCs
+//! take a hundredth of the time of MD5 and are never offloaded on their own.
 
 use bytes::Bytes;
 use ozone_common::Error;
@@ -17,34 +19,34 @@ use tokio::sync::oneshot::error::RecvError;
 
 use super::{Algorithm, Checksum, Hasher};
 
-/// Bytes of a body that are hashed on the caller's thread: 0.1 ms of MD5.
+/// Number of bytes at the start of a body that are hashed on the caller's thread. Their MD5 takes 0.1 ms.
 const INLINE_MAX: usize = 64 << 10;
-/// Bytes handed over at once.
+/// Number of bytes offloaded to a hashing thread at a time.
 const BATCH: usize = 1 << 20;
 
-/// What is to be computed.
+/// Selects the hashes to compute.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Wanted {
     pub md5: bool,
     pub sha256: bool,
-    /// The checksum that the client names.
+    /// The algorithm of the checksum that the client declares.
     pub named: Option<Algorithm>,
-    /// The checksum that is kept with the object; where it is the named one, it is computed once.
+    /// The algorithm of the checksum to store with the object. If it equals `declared`, the checksum is computed once.
     pub kept: Option<Algorithm>,
 }
 
-/// What was computed over all bytes.
+/// The hashes of a complete body.
 #[derive(Clone, Copy, Default, PartialEq, Debug)]
 pub(crate) struct Digests {
     pub md5: Option<[u8; 16]>,
     pub sha256: Option<[u8; 32]>,
-    /// As [`Wanted::named`].
+    /// The checksum selected by [`DigestOptions::declared`].
     pub named: Option<Checksum>,
-    /// As [`Wanted::kept`].
+    /// The checksum selected by [`DigestOptions::stored`].
     pub kept: Option<Checksum>,
 }
 
-/// All hashes but MD5.
+/// The state of all hashes except MD5.
 struct Others {
     sha256: Option<digest::Context>,
     named: Option<Hasher>,
@@ -69,27 +71,27 @@ impl Others {
         }
     }
 
-    /// Takes the next pieces on a thread that may block.
+    /// Hashes `fragments` on a blocking thread, and returns a receiver for the updated state.
     fn update_apart(mut self, pieces: Vec<Bytes>) -> oneshot::Receiver<Self> {
         let (answer, answered) = oneshot::channel();
         tokio::task::spawn_blocking(move || {
             pieces.iter().for_each(|bytes| self.update(bytes));
-            let _ = answer.send(self); // The body may be gone.
+            let _ = answer.send(self); // The body may have been dropped.
         });
         answered
     }
 }
 
-/// Hashes that are at hand, or `W` waits for them: a thread takes them on.
+/// Hash state that is either available locally or in use by another thread, in which case the future `W` returns it.
 enum Part<T, W> {
     Here(T),
     Away(W),
-    /// The thread died, or the end was asked for already.
+    /// The hashing thread died, or the final result was already taken.
     Lost,
 }
 
 impl<T, W: Future<Output = Result<T, RecvError>> + Unpin> Part<T, W> {
-    /// Where they are at hand.
+    /// Returns the state if it is available locally.
     fn here(&mut self) -> Option<&mut T> {
         match self {
             Self::Here(hashes) => Some(hashes),
@@ -104,7 +106,7 @@ impl<T, W: Future<Output = Result<T, RecvError>> + Unpin> Part<T, W> {
         };
     }
 
-    /// Waits until they are at hand. cancel-safe.
+    /// Waits until the state is available locally. This method is cancel-safe.
     async fn join(&mut self) -> Result<(), Error> {
         if let Self::Away(answered) = self {
             *self = answered.await.map_or(Self::Lost, Self::Here);
@@ -121,25 +123,25 @@ impl<T, W: Future<Output = Result<T, RecvError>> + Unpin> Part<T, W> {
 }
 
 fn interrupted() -> Error {
-    Error::internal("a body's hash was interrupted")
+    Error::internal("failed to hash the body: the hashing task was interrupted")
 }
 
-/// Computes the hashes of a body piece by piece.
+/// Computes the hashes of a body incrementally.
 pub(crate) struct Digester {
     wanted: Wanted,
     pool: Pool,
-    /// `None` where nobody wants it.
+    /// `None` if MD5 was not requested.
     md5: Option<Part<Context, Batch>>,
     others: Part<Others, oneshot::Receiver<Others>>,
-    /// Small pieces are copied together: a body may come byte by byte.
+    /// Bytes that wait to be hashed. Small fragments are coalesced, because a body may arrive one byte at a time.
     batch: Payload,
     length: u64,
-    /// Bytes are hashed as they come, so that none are held.
+    /// Whether bytes are hashed immediately instead of being buffered.
     is_inline: bool,
 }
 
 impl Digester {
-    /// Of no bytes yet.
+    /// Creates a digester that computes the hashes selected by `options`.
     pub fn new(wanted: Wanted, pool: Pool) -> Self {
         Self {
             wanted,
@@ -152,12 +154,13 @@ impl Digester {
         }
     }
 
-    /// Waits until [`Digester::push`] may be called: where a batch is full and the one before is not done.
+    /// Waits until [`Digester::push`] may be called. This waits only if the current batch is full and the previous
+    /// batch is still being hashed.
     ///
-    /// cancel-safe.
+    /// This method is cancel-safe.
     ///
     /// # Errors
-    /// `Internal` where a hashing thread died.
+    /// `Internal` if a hashing thread died.
     pub async fn ready(&mut self) -> Result<(), Error> {
         if self.batch.len() >= BATCH {
             self.join().await?;
@@ -166,12 +169,12 @@ impl Digester {
         Ok(())
     }
 
-    /// Switches between hashing bytes as they come, which suits slow bodies, and hashing them in batches.
+    /// Switches between hashing bytes immediately, which suits slow bodies, and hashing them in batches.
     ///
-    /// cancel-safe.
+    /// This method is cancel-safe.
     ///
     /// # Errors
-    /// As [`Digester::ready`].
+    /// The same as [`Digester::ready`].
     pub async fn set_inline(&mut self, is_inline: bool) -> Result<(), Error> {
         if is_inline && !self.is_inline {
             self.join().await?;
@@ -184,7 +187,7 @@ impl Digester {
         Ok(())
     }
 
-    /// Takes the next bytes.
+    /// Adds the next bytes of the body.
     pub fn push(&mut self, bytes: &Bytes) {
         self.length += bytes.len() as u64;
         if self.wanted == Wanted::default() {
@@ -199,7 +202,7 @@ impl Digester {
         }
     }
 
-    /// Hashes on this thread.
+    /// Hashes `bytes` on the current thread.
     fn update(&mut self, bytes: &[u8]) {
         if let Some(md5) = self.md5.as_mut().and_then(Part::here) {
             md5.update(bytes);
@@ -209,14 +212,14 @@ impl Digester {
         }
     }
 
-    /// Begins with the batch, where the one before is done.
+    /// Starts hashing the current batch, unless the previous batch is still in progress.
     fn hand_over(&mut self) {
         if matches!(self.md5, Some(Part::Away(_))) || matches!(self.others, Part::Away(_)) {
             return;
         }
         let batch = std::mem::take(&mut self.batch).into_pieces();
         let Wanted { sha256, named, kept, .. } = self.wanted;
-        // Another thread costs about as much as the CRCs of a batch: 0.02 ms.
+        // Offloading costs about as much as computing the CRCs of a batch (0.02 ms), so only SHAs justify it.
         if sha256 || [named, kept].into_iter().flatten().any(|algorithm| !algorithm.is_crc()) {
             self.others.hand_over(|others| others.update_apart(batch.clone()));
         } else if let Some(others) = self.others.here() {
@@ -234,10 +237,11 @@ impl Digester {
         self.others.join().await
     }
 
-    /// The hashes of all bytes. To be called once; cancel-safe until then.
+    /// Returns the hashes of the whole body. This method is cancel-safe, but must not be called again after it
+    /// completes.
     ///
     /// # Errors
-    /// As [`Digester::ready`].
+    /// The same as [`Digester::ready`].
     pub async fn finish(&mut self) -> Result<Digests, Error> {
         self.join().await?;
         if self.batch.len() > INLINE_MAX {
@@ -259,7 +263,7 @@ impl Digester {
         })
     }
 
-    /// Bytes so far.
+    /// Returns the number of bytes added so far.
     pub fn length(&self) -> u64 {
         self.length
     }
@@ -288,7 +292,7 @@ mod tests {
                 }
                 assert_eq!(digester.length(), length as u64);
                 let digests = digester.finish().await.unwrap();
-                assert_eq!(digests.md5, Some(md5(&body)), "{length} bytes by {piece}");
+                assert_eq!(digests.md5, Some(md5(&body)), "{length} bytes in fragments of {piece}");
                 let sha256 = digest::digest(&digest::SHA256, &body);
                 assert_eq!(digests.sha256.unwrap(), sha256.as_ref());
                 let kept = ozone_common::checksum::crc32c(&body).to_be_bytes();
@@ -326,7 +330,7 @@ mod tests {
                     digester.push(&piece);
                 }
                 if number == 9 {
-                    return; // A client that went away.
+                    return; // Simulates a client that disconnects.
                 }
                 let digests = loop {
                     if let Ok(digests) = tokio::time::timeout(Duration::from_micros(100), digester.finish()).await {

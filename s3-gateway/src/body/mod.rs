@@ -1,11 +1,12 @@
-//! A request's body: decoded, counted, hashed, and verified before its end is told.
+//! Request bodies: decodes, counts, hashes and verifies a body before reporting its end.
 //!
 //! ```text
-//!   network ──▶ aws-chunked decoder (signatures, trailers) ──▶ hashes of what comes out ──▶ the operation
+//!   network ──▶ aws-chunked decoder (signatures, trailers) ──▶ hashes of decoded bytes ──▶ the operation
 //!                                                                └─ at the end: length, Content-MD5, SHA-256, checksum
 //! ```
-//! The promise that operations rest on: [`Body::next`] gives `None` only once everything that the request says about its body holds.
-//! An operation that commits after that, and only then, makes nothing visible that was not verified.
+//! Operations rely on one guarantee: [`Body::next`] returns `None` only after the body has matched every length, hash
+//! and signature that the request declares. An operation that commits only after that never makes unverified data
+//! visible.
 
 #[cfg(test)]
 mod body_test;
@@ -41,19 +42,19 @@ use crate::error::{S3Code, S3Error, S3Result};
 
 enum Source {
     Network(Arriving),
-    /// The file of a browser's form, which is within another body.
+    /// The file of a browser POST form, which is nested in another body.
     Form(Box<FormFile>),
     #[cfg(test)]
     Pieces(std::collections::VecDeque<Bytes>),
 }
 
-/// LIMIT: bytes a second of a document or a form's fields, which hold memory and may not be authenticated yet. One
-/// that comes more slowly is waited for no longer than one of which nothing comes. An object's bytes have no minimum.
+/// LIMIT: minimum rate, in bytes per second, of an XML document or a form's fields, which are buffered in memory and
+/// may not be authenticated yet. A slower body times out as if it were idle. Object data has no minimum rate.
 const RATE_MIN: u64 = 1 << 10;
-/// LIMIT: silence in such a body, if `s3.body_timeout` is longer.
+/// LIMIT: maximum idle time of a body that has a minimum rate, even if `s3.body_timeout` is longer.
 const DOCUMENT_SILENCE_MAX: Duration = Duration::from_secs(60);
 
-// LIMIT: bytes and time that a body which nobody wants may take.
+// LIMIT: maximum number of bytes and maximum time spent on discarding the rest of an unread body.
 const DRAIN_MAX: usize = 64 << 20;
 const DRAIN_TIME: Duration = Duration::from_secs(10);
 
@@ -63,39 +64,40 @@ enum State {
     Failed(S3Error),
 }
 
-/// A body on its way.
+/// A streaming request body that is verified as it is read.
 pub(crate) struct Body {
     source: Source,
-    // Boxed is what most requests have not: the state of a request is moved around.
+    // Fields that most requests do not use are boxed, because the request state is moved often.
     decoder: Option<Box<Decoder>>,
     input: Bytes,
     claims: Claims,
-    /// What [`Body::digester`] is made to compute, once the first byte comes.
+    /// The hashes for [`Body::digester`] to compute. The digester is created on the first read.
     wanted: Wanted,
     digester: Option<Box<Digester>>,
     pool: Pool,
     state: State,
-    /// How long the client may be silent.
+    /// Maximum time to wait for the client's next bytes.
     patience: Duration,
 }
 
-/// A body that comes over the network. Where it is dropped before its end, the rest is read on by a [`Drain`].
+/// A raw body received from the network. If it is dropped before its end, a [`Drain`] discards the rest.
 pub(crate) struct Arriving {
     incoming: Option<Incoming>,
     drain: Drain,
-    /// Whether the client sends it by now: who waits for "100 Continue" does so once it is read from, and must not be asked to by a drain.
+    /// Whether the client has started to send the body. A client that expects `100 Continue` starts only on the first
+    /// read, and a drain must not trigger that.
     coming: bool,
-    /// Bytes that came.
+    /// Number of bytes received so far.
     came: u64,
-    /// How long they were waited for, in all.
+    /// Total time spent waiting for those bytes.
     waited: Duration,
-    /// Since when the next bytes are being waited for. It outlives a cancelled wait.
+    /// Start of the current wait. It is preserved if the wait is canceled.
     waiting_since: Option<Instant>,
     has_minimum_rate: bool,
 }
 
 impl Arriving {
-    /// A body that nobody has read yet, of a request with these headers.
+    /// Wraps the unread body of a request with these headers.
     pub fn new(incoming: Incoming, headers: &HeaderMap, drain: Drain) -> Self {
         let incoming = Some(incoming).filter(|incoming| !incoming.is_end_stream());
         let coming = !headers.contains_key(header::EXPECT);
@@ -105,7 +107,8 @@ impl Arriving {
     async fn receive(&mut self, patience: Duration) -> S3Result<Option<Bytes>> {
         let Some(incoming) = &mut self.incoming else { return Ok(None) };
         self.coming = true;
-        // Each byte makes room for some silence after it, but not for as much as before it: a request keeps its place while its body comes.
+        // With a minimum rate, each received byte extends the total time that the gateway waits. The limit is needed
+        // because a request holds its permit while its body arrives.
         let patience = if self.has_minimum_rate { patience.min(DOCUMENT_SILENCE_MAX) } else { patience };
         let earned = patience + Duration::from_secs(self.came / RATE_MIN);
         let patience = if self.has_minimum_rate { patience.min(earned.saturating_sub(self.waited)) } else { patience };
@@ -116,7 +119,7 @@ impl Arriving {
         if let Ok(Some(bytes)) = &outcome {
             self.came += bytes.len() as u64;
         }
-        // Of a client that fell silent, or of a connection that broke, there is no rest to wait for.
+        // After the end of the body, a timeout or a connection error, there is nothing left to drain.
         if !matches!(outcome, Ok(Some(_))) {
             self.incoming = None;
         }
@@ -134,7 +137,8 @@ impl Drop for Arriving {
     }
 }
 
-/// Reads bodies to their end that nobody wants any more: a client that is still sending would not see the answer otherwise.
+/// Reads and discards the rest of abandoned bodies. Otherwise a client that is still sending would not see the
+/// response.
 #[derive(Clone, Default)]
 pub(crate) struct Drain {
     tasks: TaskTracker,
@@ -151,11 +155,11 @@ impl Drain {
                     left -= bytes.len();
                 }
             })
-            .await; // Whoever sends more than that, or more slowly, finds the connection closed.
+            .await; // If the client exceeds the size or time limit, its connection is closed.
         });
     }
 
-    /// Returns once no body is read any more.
+    /// Waits until all bodies have been drained.
     pub async fn join(&self) {
         self.tasks.close();
         self.tasks.wait().await;
@@ -163,12 +167,12 @@ impl Drain {
 }
 
 impl Body {
-    /// A body that comes over the network, from a client that may be silent for as long as `patience`.
+    /// Creates a body that is read from the network. The client may be idle for at most `idle_timeout`.
     pub fn arriving(arriving: Arriving, claims: Claims, patience: Duration, pool: Pool) -> Self {
         Self::new(Source::Network(arriving), claims, patience, pool)
     }
 
-    /// That of a request which has none.
+    /// Creates the body of a request that has no payload.
     pub fn none(pool: Pool) -> S3Result<Self> {
         let hash = HashHeader { hash: ContentHash::Unsigned, signed_chunks: false };
         let claims = Claims::read(&HeaderMap::new(), hash, None, false)?;
@@ -185,12 +189,12 @@ impl Body {
         Ok(Self::arriving(arriving, claims, Duration::ZERO, pool))
     }
 
-    /// The file of a form, of which `claims` says what the form does.
+    /// Creates a body for the file of a POST form. `claims` holds the form's declarations about the file.
     pub fn of_form(file: FormFile, claims: Claims, patience: Duration, pool: Pool) -> Self {
         Self::new(Source::Form(Box::new(file)), claims, patience, pool)
     }
 
-    /// A body of pieces at hand.
+    /// Creates a body from in-memory fragments.
     #[cfg(test)]
     pub fn of_pieces(pieces: impl IntoIterator<Item = Bytes>, claims: Claims) -> Self {
         Self::new(Source::Pieces(pieces.into_iter().collect()), claims, Duration::from_secs(1), Pool::default())
@@ -222,15 +226,16 @@ impl Body {
         }
     }
 
-    /// Payload bytes, as announced; `None` where the client did not say.
+    /// Returns the declared payload length in bytes, or `None` if the client did not declare one.
     pub fn length(&self) -> Option<u64> {
         self.claims.length
     }
 
-    /// Payload bytes, for operations that store them; `None` where they come in chunks of HTTP's own, which says where they end.
+    /// Returns the payload length for an operation that stores the payload. Returns `None` for HTTP chunked transfer
+    /// encoding, which marks the end of the body itself.
     ///
     /// # Errors
-    /// `MissingContentLength` where the client says neither.
+    /// `MissingContentLength` if the request has neither a length nor a chunked body.
     pub fn require_length(&self) -> S3Result<Option<u64>> {
         let comes = match &self.source {
             Source::Network(arriving) => arriving.incoming.is_some(),
@@ -244,19 +249,20 @@ impl Body {
         }
     }
 
-    /// The kind of checksum that the client sends, in a header or a trailer.
+    /// Returns the algorithm of the checksum that the client sends in a header or trailer.
     pub fn announced_checksum(&self) -> Option<Algorithm> {
         self.claims.algorithm()
     }
 
-    /// Asks for the MD5 of the payload and for a checksum to keep. To be called before the first [`Body::next`].
+    /// Enables the payload's MD5 and the checksum to store with the object. Must be called before the first
+    /// [`Body::next`].
     pub fn want(&mut self, kept: Algorithm) {
-        debug_assert!(self.digester.is_none(), "bytes were hashed already");
+        debug_assert!(self.digester.is_none(), "digests must be enabled before the body is read");
         self.wanted.md5 = true;
         self.wanted.kept = Some(kept);
     }
 
-    /// Lets the body come at any speed, as long as it is never silent for too long.
+    /// Removes the minimum transfer rate. The idle timeout still applies.
     pub fn allow_any_rate(&mut self) {
         match &mut self.source {
             Source::Network(arriving) => arriving.has_minimum_rate = false,
@@ -266,8 +272,8 @@ impl Body {
         }
     }
 
-    /// Waits for the hashes, so that the following [`Body::next`] waits only for the client. A narrow body holds no
-    /// bytes for its hashes.
+    /// Waits for pending hashing, so that the following [`Body::next`] waits only for the client. If `is_narrow` is
+    /// set, as for a slow transfer, the body hashes bytes immediately instead of buffering them.
     ///
     /// # Errors
     /// `InternalError` if a hashing thread died.
@@ -277,13 +283,14 @@ impl Body {
         Ok(digester.ready().await?)
     }
 
-    /// The next payload bytes, not empty; `None` once all have come and all claims hold.
+    /// Returns the next non-empty fragment of the payload, or `None` once the whole body has been received and
+    /// verified.
     ///
-    /// cancel-safe.
+    /// This method is cancel-safe.
     ///
     /// # Errors
-    /// What S3 answers where a claim does not hold; `RequestTimeout` where the client is silent for too long; `IncompleteBody` where the
-    /// connection breaks. Every further call gives the same error.
+    /// S3's error code for the failed check if verification fails, `RequestTimeout` if the client is idle for too long,
+    /// or `IncompleteBody` if the connection breaks. Every later call returns the same error.
     pub async fn next(&mut self) -> S3Result<Option<Bytes>> {
         match &self.state {
             State::Reading => {}
@@ -300,7 +307,7 @@ impl Body {
         }
     }
 
-    /// What was computed; `None` before [`Body::next`] gave `None`.
+    /// Returns the computed digests, or `None` until [`Body::next`] has returned `None`.
     pub fn digests(&self) -> Option<Digests> {
         match self.state {
             State::Done(digests) => Some(digests),
@@ -308,17 +315,21 @@ impl Body {
         }
     }
 
-    /// The whole body, of at most `max` bytes: documents.
+    /// Reads the whole body into memory, up to `max` bytes. Intended for documents such as XML.
     ///
     /// # Errors
-    /// `MaxMessageLengthExceeded`, and as [`Body::next`].
+    /// `MaxMessageLengthExceeded` if the body is longer than `max`. Otherwise the same as [`Body::next`].
     pub async fn collect(&mut self, max: usize) -> S3Result<Bytes> {
-        let too_long =
-            || S3Error::new(S3Code::MaxMessageLengthExceeded, format!("a document of more than {max} bytes"));
+        let too_long = || {
+            S3Error::new(
+                S3Code::MaxMessageLengthExceeded,
+                format!("the request body exceeds the maximum of {max} bytes"),
+            )
+        };
         if self.length().is_some_and(|length| length > max as u64) {
             return Err(too_long());
         }
-        // The usual document comes in one piece, which is not copied.
+        // A document usually arrives in one fragment, which is returned without copying.
         let mut only = Bytes::new();
         let mut whole = BytesMut::new();
         while let Some(piece) = self.next().await? {
@@ -368,10 +379,10 @@ impl Body {
         let digester = self.digester.get_or_insert_with(|| Box::new(Digester::new(self.wanted, self.pool.clone())));
         digester.push(piece);
         if self.claims.length.is_some_and(|length| digester.length() > length) {
-            return Err(S3Error::new(S3Code::IncompleteBody, "more bytes came than the request's headers say"));
+            return Err(S3Error::new(S3Code::IncompleteBody, "the request body is longer than its declared length"));
         }
         if self.claims.between.is_some_and(|(_, most)| digester.length() > most) {
-            return Err(S3Error::new(S3Code::EntityTooLarge, "the file is longer than the form's policy allows"));
+            return Err(S3Error::new(S3Code::EntityTooLarge, "the file exceeds the maximum size in the form's policy"));
         }
         Ok(())
     }
@@ -385,9 +396,9 @@ impl Body {
         }
     }
 
-    /// Compares what came with what was said about it.
+    /// Verifies the received body against the length, hashes and checksum that the request declared.
     async fn end(&mut self) -> S3Result<Digests> {
-        // First the hashes: nothing may be lost where this is dropped while it waits for them.
+        // Wait for the hashes before taking the trailers, so that canceling this future during the wait loses nothing.
         let digester = self.digester.get_or_insert_with(|| Box::new(Digester::new(self.wanted, self.pool.clone())));
         let seen = digester.length();
         let digests = digester.finish().await?;
@@ -399,7 +410,10 @@ impl Body {
             return Err(S3Code::IncompleteBody.into());
         }
         if self.claims.between.is_some_and(|(least, _)| seen < least) {
-            return Err(S3Error::new(S3Code::EntityTooSmall, "the file is shorter than the form's policy allows"));
+            return Err(S3Error::new(
+                S3Code::EntityTooSmall,
+                "the file is below the minimum size in the form's policy",
+            ));
         }
         if let ContentHash::Sha256(expected) = &self.claims.hash
             && digests.sha256.as_ref() != Some(expected)
@@ -407,7 +421,7 @@ impl Body {
             return Err(S3Code::XAmzContentSHA256Mismatch.into());
         }
         if self.claims.md5.is_some() && self.claims.md5 != digests.md5 {
-            return Err(S3Error::new(S3Code::BadDigest, "Content-MD5 is not the MD5 of the bytes that came"));
+            return Err(S3Error::new(S3Code::BadDigest, "Content-MD5 does not match the MD5 of the received body"));
         }
         if let Some(expected) = self.claims.expected_checksum(&trailers)?
             && Some(expected) != digests.named
@@ -415,16 +429,16 @@ impl Body {
             let name = expected.algorithm().name();
             return Err(S3Error::new(
                 S3Code::BadDigest,
-                format!("the {name} that was named is not that of the bytes that came"),
+                format!("the specified {name} does not match the checksum of the received body"),
             ));
         }
         Ok(digests)
     }
 }
 
-/// The next bytes of a body; `None` at its end.
+/// Returns the next bytes of a raw body, or `None` at its end.
 async fn receive(incoming: &mut Incoming, deadline: Instant) -> S3Result<Option<Bytes>> {
-    // Made only where bytes have to be waited for.
+    // The timer is created only if the read has to wait.
     let mut silence = None;
     let mut incoming = pin!(incoming);
     std::future::poll_fn(|cx| {
@@ -432,17 +446,17 @@ async fn receive(incoming: &mut Incoming, deadline: Instant) -> S3Result<Option<
             match incoming.as_mut().poll_frame(cx) {
                 Poll::Ready(Some(Ok(frame))) => match frame.into_data() {
                     Ok(bytes) if !bytes.is_empty() => return Poll::Ready(Ok(Some(bytes))),
-                    Ok(_) | Err(_) => {} // Trailers of HTTP itself carry nothing for S3.
+                    Ok(_) | Err(_) => {} // S3 does not use HTTP trailers.
                 },
                 Poll::Ready(Some(Err(error))) => {
-                    tracing::debug!(%error, "a request's body broke off");
+                    tracing::debug!(%error, "failed to read the request body");
                     return Poll::Ready(Err(S3Code::IncompleteBody.into()));
                 }
                 Poll::Ready(None) => return Poll::Ready(Ok(None)),
                 Poll::Pending => {
                     let silence = silence.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(deadline)));
                     return silence.as_mut().poll(cx).map(|()| {
-                        Err(S3Error::new(S3Code::RequestTimeout, "the request's body did not come for too long"))
+                        Err(S3Error::new(S3Code::RequestTimeout, "timeout while waiting for the request body"))
                     });
                 }
             }
@@ -453,9 +467,11 @@ async fn receive(incoming: &mut Incoming, deadline: Instant) -> S3Result<Option<
 
 fn chunk_error(error: ChunkError) -> S3Error {
     match error {
-        ChunkError::Malformed(what) => S3Error::new(S3Code::InvalidRequest, format!("aws-chunked body: {what}")),
+        ChunkError::Malformed(what) => {
+            S3Error::new(S3Code::InvalidRequest, format!("invalid aws-chunked body: {what}"))
+        }
         ChunkError::Signature => {
-            S3Error::new(S3Code::SignatureDoesNotMatch, "the signature of a chunk of the body is another")
+            S3Error::new(S3Code::SignatureDoesNotMatch, "the signature of a body chunk or trailer does not match")
         }
         ChunkError::Length => S3Code::IncompleteBody.into(),
         ChunkError::Trailer(what) => S3Error::new(S3Code::MalformedTrailerError, what),
