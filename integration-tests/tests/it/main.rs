@@ -7,6 +7,7 @@ mod aws_cli;
 mod boto3;
 mod daily;
 mod dev_command;
+mod docs;
 mod encryption;
 mod erasure;
 mod files;
