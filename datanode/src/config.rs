@@ -43,7 +43,7 @@ pub struct Config {
     /// Blocks that one connection may have open.
     pub open_blocks_per_connection: usize,
     /// Bytes of one connection that may be on their way into the store.
-    pub handling_per_connection: ByteSize,
+    pub in_flight_per_connection: ByteSize,
     /// Bytes of answers that may wait for one connection's reader.
     pub queued_per_connection: ByteSize,
     /// Bytes of open blocks that may be on their way into the store, all connections together.
@@ -82,7 +82,7 @@ impl Default for Config {
             connections: 16_384,
             idle_timeout: TimeSpan::hours(1),
             open_blocks_per_connection: 16_384,
-            handling_per_connection: ByteSize::mib(32),
+            in_flight_per_connection: ByteSize::mib(32),
             queued_per_connection: ByteSize::mib(8),
             open_blocks_memory: ByteSize::mib(128),
             local: true,
@@ -122,7 +122,7 @@ impl Config {
         check(self.connections > 0, "connections: at least 1 is needed")?;
         check((1..=65_536).contains(&self.open_blocks_per_connection), "open_blocks_per_connection: 1 to 65536")?;
         check(self.idle_timeout.as_millis() >= 1000, "idle_timeout: at least 1s is needed")?;
-        check(self.handling_per_connection.get() >= WINDOW_MIN, "handling_per_connection: at least 8MiB are needed")?;
+        check(self.in_flight_per_connection.get() >= WINDOW_MIN, "in_flight_per_connection: at least 8MiB are needed")?;
         check(self.queued_per_connection.get() >= 64 << 10, "queued_per_connection: at least 64KiB are needed")?;
         check(self.open_blocks_memory.get() >= WINDOW_MIN, "open_blocks_memory: at least 8MiB are needed")
     }
@@ -152,7 +152,7 @@ mod tests {
             |c| c.volumes = vec![folder("/a\nvolume")],
             |c| c.volumes = (0..65).map(|n| folder(&format!("/{n}"))).collect(),
             |c| c.open_blocks_per_connection = 0,
-            |c| c.handling_per_connection = ByteSize::mib(4),
+            |c| c.in_flight_per_connection = ByteSize::mib(4),
             |c| c.queued_per_connection = ByteSize::kib(1),
             |c| c.open_blocks_memory = ByteSize::mib(4),
             |c| c.balancer_threshold = 0.0,

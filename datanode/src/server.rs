@@ -92,7 +92,7 @@ pub async fn start(config: Config, secret: ClusterSecret, env: Env, shutdown: Ca
     let service = DataService::new(store.clone(), access, decoder, (pace(), foreground), &config, tasks.clone());
     let mut transport = DataServerConfig::new(secret.cluster, datanode);
     transport.connections_max = config.connections;
-    transport.handling_bytes_max = config.handling_per_connection.as_usize();
+    transport.handling_bytes_max = config.in_flight_per_connection.as_usize();
     transport.queued_bytes_max = config.queued_per_connection.as_usize();
     transport.idle_timeout = config.idle_timeout.duration();
     transport.local = config.local;

@@ -28,7 +28,7 @@ pub struct Config {
     /// What `/` is: `/VOLUME/BUCKET`, a bucket that is made where it is absent, or `/` for all volumes. Whatever it is, `/.reserved/volumes` has them all.
     pub root: String,
     /// `data_bind` of further gateways, as clients reach them: they read there, and go on writing, where this one does not answer.
-    pub others: Vec<String>,
+    pub peer_gateways: Vec<String>,
     /// The key-space manager's members.
     pub om_addresses: Vec<String>,
     /// The container manager's, which know how much room there is.
@@ -64,7 +64,7 @@ impl Default for Config {
             data_bind: "127.0.0.1:9866".into(),
             http_bind: "127.0.0.1:14002".into(),
             root: "/s3v/hdfs".into(),
-            others: Vec::new(),
+            peer_gateways: Vec::new(),
             om_addresses: vec!["127.0.0.1:9862".into()],
             scm_addresses: vec!["127.0.0.1:9860".into()],
             connections_max: 16_384,
@@ -102,10 +102,10 @@ impl Config {
         if self.memory_max < ByteSize::mib(16) {
             return Err(Error::invalid("fs.memory_max: at least 16MiB are needed, for one stream in each direction"));
         }
-        for other in &self.others {
+        for other in &self.peer_gateways {
             let port = other.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
             if port.is_none_or(|port| port == 0) {
-                return Err(Error::invalid(format!("fs.others: `{other}` is not host:port")));
+                return Err(Error::invalid(format!("fs.peer_gateways: `{other}` is not host:port")));
             }
         }
         for (name, span) in [("stall_timeout", self.stall_timeout), ("request_timeout", self.request_timeout)] {
@@ -137,7 +137,7 @@ mod tests {
             |config| config.root = "hdfs".into(),
             |config| config.om_addresses.clear(),
             |config| config.connections_max = 0,
-            |config| config.others = vec!["host".into()],
+            |config| config.peer_gateways = vec!["host".into()],
             |config| config.stall_timeout = TimeSpan::millis(1),
             |config| config.client.prefetch = 0,
         ];

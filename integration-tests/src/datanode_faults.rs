@@ -38,8 +38,8 @@ const SETTINGS: [&str; 12] = [
     "datanode.disk_timeout=10s",
     // Small keys of erasure-coded buckets are packed as soon as their containers closed.
     "scm.pack_after=0s",
-    "om.grant_life=60s",
-    "om.read_token_life=10s",
+    "om.grant_ttl=60s",
+    "om.read_token_ttl=10s",
 ];
 
 /// After this long nothing is deleted any more that was not committed, or not read any more, when the load ended.

@@ -58,7 +58,7 @@ impl Rollback {
     /// # Panics
     /// If a step fails.
     pub fn prepare() -> Self {
-        let settings = ["scm.heartbeat=200ms", "scm.stale_after=3s", "scm.dead_after=8s", "om.read_token_life=1s"];
+        let settings = ["scm.heartbeat=200ms", "scm.stale_after=3s", "scm.dead_after=8s", "om.read_token_ttl=1s"];
         let set = settings.map(str::to_owned).to_vec();
         let cluster = Cluster::start(Options { oms: 3, scms: 3, datanodes: 3, set, ..Options::processes() });
         let it = Self { cluster, stopped: Vec::new() };

@@ -40,19 +40,19 @@ pub struct Config {
     /// How keys of a new bucket are kept where its maker does not say: `RATIS/THREE`, or an erasure code such as `EC/rs-6-3-1024k`.
     pub replication: String,
     /// How long a grant of blocks lives unless it is renewed.
-    pub grant_life: TimeSpan,
+    pub grant_ttl: TimeSpan,
     /// Block ids fetched from the SCM ahead, for small blocks.
     pub pool_small_blocks: u32,
     /// The same for blocks of more than 1 MiB.
     pub pool_large_blocks: u32,
     /// How long ids fetched ahead are good.
-    pub pool_life: TimeSpan,
+    pub pool_ttl: TimeSpan,
     /// How long a token for reading lives; blocks are freed no earlier than that after their delete.
-    pub read_token_life: TimeSpan,
-    /// How long a running download may keep the blocks of an overwritten or deleted key, beyond `read_token_life`.
+    pub read_token_ttl: TimeSpan,
+    /// How long a running download may keep the blocks of an overwritten or deleted key, beyond `read_token_ttl`.
     pub read_lease_max: TimeSpan,
     /// How long a container's locations are taken as known.
-    pub location_life: TimeSpan,
+    pub location_cache_ttl: TimeSpan,
     /// Largest value that travels inside a commit, where a bucket may have such.
     pub inline_max: ByteSize,
     /// Memory for the store, taken as needed, whatever the number of keys: blocks read, indexes, filters, and rows not yet written to files. With 1 GiB for 100
@@ -71,7 +71,7 @@ pub struct Config {
     /// and before the file is closed as it was synced last.
     pub lease_hard_limit: TimeSpan,
     /// How long a multipart upload may take; after that it is aborted. 0s = as long as it likes.
-    pub upload_life: TimeSpan,
+    pub multipart_upload_ttl: TimeSpan,
     /// How long what `ozone fs` and `ozone sh` delete stays in the trash at least; 0s = there is none.
     pub trash_interval: TimeSpan,
     /// What an empty folder is to become.
@@ -93,13 +93,13 @@ impl Default for Config {
             admins: vec!["root".into()],
             acl_enabled: false,
             replication: Replication::default().to_string(),
-            grant_life: TimeSpan::mins(10),
+            grant_ttl: TimeSpan::mins(10),
             pool_small_blocks: 4096,
             pool_large_blocks: 16,
-            pool_life: TimeSpan::mins(5),
-            read_token_life: TimeSpan::secs(60),
+            pool_ttl: TimeSpan::mins(5),
+            read_token_ttl: TimeSpan::secs(60),
             read_lease_max: TimeSpan::hours(24),
-            location_life: TimeSpan::secs(60),
+            location_cache_ttl: TimeSpan::secs(60),
             inline_max: ByteSize::kib(4),
             store_memory: ByteSize::mib(128),
             disk_reserve: ByteSize::mib(32),
@@ -108,7 +108,7 @@ impl Default for Config {
             groups: BTreeMap::new(),
             lease_soft_limit: TimeSpan::secs(60),
             lease_hard_limit: TimeSpan::mins(20),
-            upload_life: TimeSpan::mins(30 * 24 * 60),
+            multipart_upload_ttl: TimeSpan::mins(30 * 24 * 60),
             trash_interval: TimeSpan::secs(0),
             beginning: Beginning::default(),
             security_enabled: false,
@@ -131,7 +131,7 @@ impl Config {
     /// What changes are judged by.
     pub fn settings(&self) -> Settings {
         Settings {
-            read_token_life_ms: self.read_token_life.as_millis(),
+            read_token_life_ms: self.read_token_ttl.as_millis(),
             inline_max: u32::try_from(self.inline_max.get()).unwrap_or(u32::MAX),
             acl_enabled: self.acl_enabled,
             lease_soft_limit_ms: self.lease_soft_limit.as_millis(),
@@ -152,11 +152,11 @@ impl Config {
     /// `InvalidArgument` that names the setting and what would be right.
     pub fn validate(&self) -> Result<(), Error> {
         check_address("om.rpc_bind", &self.rpc_bind, &self.members)?;
-        if self.grant_life.as_millis() < 2 * CLOCK_SKEW_MS {
-            return Err(Error::invalid("om.grant_life: at least 60s are needed, since tokens end 30s earlier"));
+        if self.grant_ttl.as_millis() < 2 * CLOCK_SKEW_MS {
+            return Err(Error::invalid("om.grant_ttl: at least 60s are needed, since tokens end 30s earlier"));
         }
-        if self.read_token_life.as_millis() < 1000 {
-            return Err(Error::invalid("om.read_token_life: at least 1s is needed"));
+        if self.read_token_ttl.as_millis() < 1000 {
+            return Err(Error::invalid("om.read_token_ttl: at least 1s is needed"));
         }
         if self.lease_soft_limit.as_millis() < LEASE_LIMIT_MIN_MS {
             return Err(Error::invalid("om.lease_soft_limit: at least 60s are needed, since writers renew every 20s"));
@@ -209,8 +209,8 @@ mod tests {
             |c| c.replication = "EC-SMALL/rs-3-2-1024k".into(),
             |config| config.lease_soft_limit = TimeSpan::secs(59),
             |config| config.lease_hard_limit = TimeSpan::secs(59),
-            |config| config.grant_life = TimeSpan::secs(59),
-            |config| config.read_token_life = TimeSpan::millis(999),
+            |config| config.grant_ttl = TimeSpan::secs(59),
+            |config| config.read_token_ttl = TimeSpan::millis(999),
             |config| config.inline_max = ByteSize(INLINE_LENGTH_MAX as u64 + 1),
             |config| config.store_memory = ByteSize::mib(15),
             |config| config.pool_large_blocks = 0,

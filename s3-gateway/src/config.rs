@@ -56,7 +56,7 @@ pub struct Config {
     /// How long an operation may take, not counting the transfer of its body.
     pub request_timeout: TimeSpan,
     /// How long a secret is taken as known, hence how long one that was revoked still works.
-    pub secret_life: TimeSpan,
+    pub secret_cache_ttl: TimeSpan,
     /// Where the keys of SSE-KMS are: `file:/PATH` of a key file, or `http://HOST:PORT/kms` of a KMS that speaks Hadoop's protocol; empty: nowhere.
     pub kms: String,
     /// Whether keys of SSE-C may come without TLS from other hosts, which S3 refuses: whoever sees the traffic could read them. For gateways behind a proxy that speaks TLS.
@@ -143,7 +143,7 @@ impl Default for Config {
             head_timeout: TimeSpan::secs(60),
             body_timeout: TimeSpan::mins(10),
             request_timeout: TimeSpan::secs(30),
-            secret_life: TimeSpan::secs(1),
+            secret_cache_ttl: TimeSpan::secs(1),
             kms: String::new(),
             plain_customer_keys: false,
             storage_classes: BTreeMap::new(),

@@ -67,7 +67,7 @@ impl<B> Gateway<B> {
         session_key: [u8; 32],
         keys: Keys,
     ) -> Arc<Self> {
-        let life = config.secret_life.duration();
+        let life = config.secret_cache_ttl.duration();
         Arc::new(Self {
             gate: Gate::new(lookup, env.clock.clone(), config.region.clone(), life, session_key),
             provider: config.oidc.is_set().then(|| Provider::new(config.oidc.clone(), env.clone())),

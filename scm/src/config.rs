@@ -49,7 +49,7 @@ pub struct Config {
     pub open_containers: usize,
     /// Time after a container's last block was allocated at which the container is closed, even if some of its blocks
     /// are still unwritten. Must be longer than the TTL of the OM's grants.
-    pub spent_close_after: TimeSpan,
+    pub allocated_close_after: TimeSpan,
     /// Minimum free space that a datanode needs to receive a new container.
     pub min_free_space: ByteSize,
     /// How long the SCM waits after startup for enough datanodes to place all replicas. After this time, it opens
@@ -74,9 +74,9 @@ pub struct Config {
     /// changed, and of the next 10,000 containers in rotation.
     pub replication_interval: TimeSpan,
     /// Maximum number of concurrent replication tasks in the cluster.
-    pub copies: usize,
+    pub replication_tasks_max: usize,
     /// Maximum number of concurrent replication tasks between one rack and the other racks.
-    pub rack_copies: usize,
+    pub rack_replication_tasks_max: usize,
     /// Minimum number of registered datanodes for the SCM to leave safe mode.
     pub safemode_min_datanodes: usize,
     /// Fraction of the containers (0 to 1) that must have a reported replica for the SCM to leave safe mode.
@@ -101,7 +101,7 @@ impl Default for Config {
             suspect_for: TimeSpan::secs(10),
             container_size: ByteSize::gib(5),
             open_containers: 2,
-            spent_close_after: TimeSpan::mins(30),
+            allocated_close_after: TimeSpan::mins(30),
             min_free_space: ByteSize::mib(64),
             degraded_after: TimeSpan::secs(3),
             topology_table: None,
@@ -110,8 +110,8 @@ impl Default for Config {
             balancer_threshold: 0.1,
             pack_after: TimeSpan::mins(60),
             replication_interval: TimeSpan::secs(1),
-            copies: 10_000,
-            rack_copies: 500,
+            replication_tasks_max: 10_000,
+            rack_replication_tasks_max: 500,
             safemode_min_datanodes: 1,
             safemode_container_threshold: 0.99,
         }
@@ -134,7 +134,10 @@ impl Config {
         check(self.dead_after > self.stale_after, "dead_after must be longer than stale_after")?;
         check(self.container_size.get() >= 1 << 20, "container_size must be at least 1MiB")?;
         check(self.replication_interval.as_millis() > 0, "replication_interval must be greater than 0")?;
-        check(self.copies.min(self.rack_copies) > 0, "copies and rack_copies must be at least 1")?;
+        check(
+            self.replication_tasks_max.min(self.rack_replication_tasks_max) > 0,
+            "replication_tasks_max and rack_replication_tasks_max must be at least 1",
+        )?;
         check((1..=64).contains(&self.open_containers), "open_containers must be between 1 and 64")?;
         check(BALANCER_THRESHOLDS.contains(&self.balancer_threshold), "balancer_threshold must be between 0.01 and 1")?;
         check(
@@ -162,7 +165,7 @@ mod tests {
             |c| c.dead_after = c.stale_after,
             |c| c.container_size = ByteSize::kib(1),
             |c| c.open_containers = 0,
-            |c| c.rack_copies = 0,
+            |c| c.rack_replication_tasks_max = 0,
             |c| c.safemode_container_threshold = f64::NAN,
             |c| c.balancer_threshold = 0.0,
             |c| (c.topology_table, c.topology_script) = (Some("a".into()), Some("b".into())),

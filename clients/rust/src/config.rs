@@ -54,8 +54,10 @@ pub struct Tuning {
     /// and most.
     pub hedge_max: TimeSpan,
     /// How long a replica may take longer than the first one to take a small block, or than those needed to take a chunk,
+    #[serde(rename = "slow_replica_timeout", alias = "late_replica")]
     pub late_replica: TimeSpan,
     /// and to make a large block durable.
+    #[serde(rename = "slow_finish_timeout", alias = "late_finish")]
     pub late_finish: TimeSpan,
     /// Bound of every single step of a stream; a stream as a whole lasts as long as its caller keeps it going.
     pub step_timeout: TimeSpan,

@@ -146,7 +146,7 @@ impl Gateway {
                 metrics::counter!("ozone_fs_message_memory_waits_total"),
             ),
             holdings: Holdings::new(config.standby_memory_max),
-            topology: Topology::new(data_port, &config.others),
+            topology: Topology::new(data_port, &config.peer_gateways),
             config,
             key: hmac::Key::new(hmac::HMAC_SHA256, &key),
             pool: format!("BP-{cluster}"),

@@ -95,7 +95,7 @@ impl Topology {
         for (host, port) in &self.others {
             match lookup_host((host.as_str(), *port)).await {
                 Ok(found) => drop(self.addresses.write().insert(host.clone(), found.map(|it| it.ip()).collect())),
-                Err(error) => tracing::warn!(%error, host, "a host of fs.others is not known"),
+                Err(error) => tracing::warn!(%error, host, "a host of fs.peer_gateways is not known"),
             }
         }
     }

@@ -78,6 +78,23 @@ fn a_cluster_serves_is_stopped_and_starts_as_it_was() {
 }
 
 #[test]
+fn a_cluster_restarts_with_old_setting_names_in_its_saved_file() {
+    let mut cluster = Cluster::single();
+    run(&mut cluster.dev("stop"));
+    let path = cluster.data().join("ozone.toml");
+    let mut text = fs::read_to_string(&path).expect("the saved settings");
+    for alias in ozone_common::config::ALIASES {
+        text = text.replace(&format!("\n{} = ", alias.new), &format!("\n{} = ", alias.old));
+        assert!(text.contains(&format!("\n{} = ", alias.old)), "{alias:?} is not in\n{text}");
+    }
+    fs::write(&path, &text).expect("the file is written");
+
+    cluster.start_again();
+    run(&mut cluster.dev("status"));
+    assert_eq!(fs::read_to_string(&path).expect("the saved settings"), text, "unchanged settings are not rewritten");
+}
+
+#[test]
 fn a_start_that_cannot_be_touches_nothing() {
     let top = tempfile::tempdir().expect("a temporary folder");
     let data = top.path().join("ozone");
@@ -88,8 +105,8 @@ fn a_start_that_cannot_be_touches_nothing() {
     assert!(line.contains(&format!("port {port}")) && line.contains("--s3-port"), "{line}");
     assert!(!data.exists());
 
-    let line = refused(&mut dev(&["--s3-port", "0", "--set", "om.grant_lif=1s"], &data));
-    assert!(line.contains("did you mean `grant_life`?") && !data.exists(), "{line}");
+    let line = refused(&mut dev(&["--s3-port", "0", "--set", "om.grant_tt=1s"], &data));
+    assert!(line.contains("did you mean `grant_ttl`?") && !data.exists(), "{line}");
 
     fs::DirBuilder::new().create(&data).expect("a folder");
     fs::File::create(data.join("thesis.tex")).expect("a file");

@@ -116,7 +116,7 @@ fn files_are_written_to_their_end_whichever_gateway_dies() {
         for (setting, after) in ["rpc_bind", "ofs_bind", "data_bind", "http_bind", "bind"].into_iter().zip(0..) {
             command.arg("--set").arg(format!("fs.{setting}={}", address(host, after)));
         }
-        command.arg("--set").arg(format!("fs.others={:?}", [address(3, 2), address(4, 2)]));
+        command.arg("--set").arg(format!("fs.peer_gateways={:?}", [address(3, 2), address(4, 2)]));
         cluster.revive(&format!("fs{host}"), command);
         eventually("it listens", || std::net::TcpStream::connect(address(host, 3)).ok());
     };

@@ -167,7 +167,7 @@ fn what_is_left_of_the_last_copy_is_kept() {
 #[test]
 fn a_former_member_is_read_from_once_all_members_are_gone() {
     // Else the OM still remembers it as a member.
-    let mut cluster = start_with(4, &["om.location_life=1s"]);
+    let mut cluster = start_with(4, &["om.location_cache_ttl=1s"]);
     let load = "-b one -s 20KiB -n 1";
     ok(&cluster, &format!("freon ockg {load} --inline never"));
     let container = eventually("it is reported", || Some(largest(&cluster)).filter(|it| it["numberOfBlocks"] == 1));

@@ -73,7 +73,7 @@ fn small_keys_are_packed_outlive_datanodes_and_give_their_space_back() {
 
 #[test]
 fn packed_containers_give_back_the_space_of_deleted_keys() {
-    let cluster = start_with(5, &["scm.pack_after=0s", "scm.open_containers=1", "om.read_token_life=1s"]);
+    let cluster = start_with(5, &["scm.pack_after=0s", "scm.open_containers=1", "om.read_token_ttl=1s"]);
     for load in [STAYS, GOES] {
         ok(&cluster, &format!("freon ockg {load} --inline never --replication rs-3-2-1024k"));
     }

@@ -9,7 +9,8 @@ fn check(release: &str) {
     let kms = keys.path().join("kms.keys");
     let mut set = vec![format!("s3.kms=file:{}", kms.display())];
     // The open upload and the open file must not expire, however old the fixture is.
-    let fixed = ["om.admins=['fixture']", "scm.admins=['fixture']", "om.upload_life=0s", "om.lease_hard_limit=36500d"];
+    let fixed =
+        ["om.admins=['fixture']", "scm.admins=['fixture']", "om.multipart_upload_ttl=0s", "om.lease_hard_limit=36500d"];
     set.extend(fixed.map(str::to_owned));
     let mut cluster = Cluster::unstarted(Options { datanodes: 5, set, ..Options::default() });
     let fixture = root().join("integration-tests/fixtures").join(release);

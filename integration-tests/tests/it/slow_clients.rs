@@ -39,7 +39,7 @@ fn hundreds_of_paused_transfers_hold_little_memory_and_finish() {
 #[test]
 fn a_paused_download_outlives_an_overwrite_of_its_key() {
     // The downloads pause for three times as long as the old blocks would be kept without a read lease.
-    let cluster = Cluster::start(Options { set: vec!["om.read_token_life=4s".into()], ..Options::default() });
+    let cluster = Cluster::start(Options { set: vec!["om.read_token_ttl=4s".into()], ..Options::default() });
     std::thread::scope(|scope| {
         for protocol in ["s3", "webhdfs", "hdfs"] {
             let load = format!(

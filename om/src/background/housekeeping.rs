@@ -48,7 +48,7 @@ impl Pass {
 pub(crate) fn plan(view: &dyn Read, config: &Config, time: GroupTime, pass: &mut Pass) -> Result<Vec<Command>, Stop> {
     let mut commands =
         Vec::from_iter(leases(view, time.expiry_ms, config.lease_hard_limit.as_millis(), &mut pass.files)?);
-    commands.extend(uploads(view, time.expiry_ms, config.upload_life.as_millis(), &mut pass.uploads)?);
+    commands.extend(uploads(view, time.expiry_ms, config.multipart_upload_ttl.as_millis(), &mut pass.uploads)?);
     let interval_ms = config.trash_interval.as_millis();
     if std::mem::take(&mut pass.trash) && interval_ms != 0 {
         let due = trash::plan(&NamespaceView::uncached(view), time, interval_ms, STEP_MAX)?;
@@ -120,7 +120,7 @@ pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdo
 }
 
 pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &Mutex<Pass>) -> Result<Step, Error> {
-    let limits = [om.config.lease_hard_limit, om.config.upload_life, om.config.trash_interval];
+    let limits = [om.config.lease_hard_limit, om.config.multipart_upload_ttl, om.config.trash_interval];
     let idle = limits.iter().map(|limit| limit.as_millis()).filter(|ms| *ms != 0).min().map_or(Step::Idle, Step::After);
     let mut pass = std::mem::replace(&mut *progress.lock(), Pass::START);
     if !om.may_work().await {

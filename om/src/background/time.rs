@@ -56,7 +56,7 @@ pub(crate) async fn repair<L: Log>(om: &Om<L>, repaired: &Repaired) -> Result<St
         return Ok(IDLE);
     }
     let lifetimes =
-        Lifetimes { read_token_ms: om.config.read_token_life.as_millis(), grant_ms: om.config.grant_life.as_millis() };
+        Lifetimes { read_token_ms: om.config.read_token_ttl.as_millis(), grant_ms: om.config.grant_ttl.as_millis() };
     let mut rows = 0;
     for table in TABLES {
         let mut next = Some(Bytes::new());

@@ -1,6 +1,6 @@
 //! Read leases: blocks that running readers still need, which the purge of deleted keys must leave alone.
 //!
-//! A deleted block stays for `om.read_token_life`. A reader that takes longer renews a lease on its blocks within that
+//! A deleted block stays for `om.read_token_ttl`. A reader that takes longer renews a lease on its blocks within that
 //! time, and again before each lease ends. Leases live only in the leader's memory. A new leader therefore purges
 //! nothing for one lease period, by the end of which every running reader has renewed its lease there.
 //!

@@ -55,7 +55,7 @@ impl<L: Log> Om<L> {
             replication: want.replication,
             max_block_length: want.max_block_length,
             ranges: taken.ranges.clone(),
-            life_ms: self.config.grant_life.as_millis(),
+            life_ms: self.config.grant_ttl.as_millis(),
             min_replicas: taken.min_replicas,
         };
         let bytes = self.change(context, Command::AcquireGrant(acquire)).await?;
@@ -83,7 +83,7 @@ impl<L: Log> Om<L> {
         let command = Command::RenewGrant {
             holder: context.identity.client,
             grant: GrantId(request.grant),
-            life_ms: self.config.grant_life.as_millis(),
+            life_ms: self.config.grant_ttl.as_millis(),
         };
         let bytes = self.change(context, command).await?;
         let Op::Grant(granted) = decode_reply(bytes)? else { return Err(unexpected("RenewGrant")) };

@@ -121,14 +121,14 @@ impl<L: Log> Om<L> {
         let locations = Arc::new(LocationCache::new(
             scm.clone(),
             env.clock.clone(),
-            config.location_life.as_millis(),
+            config.location_cache_ttl.as_millis(),
             metrics.location_misses.clone(),
             metrics.locations.clone(),
         ));
         let settings = PoolSettings {
             small_blocks: config.pool_small_blocks,
             large_blocks: config.pool_large_blocks,
-            life_ms: config.pool_life.as_millis(),
+            life_ms: config.pool_ttl.as_millis(),
         };
         let pool = Arc::new(GrantPool::new(
             scm.clone(),
@@ -138,9 +138,9 @@ impl<L: Log> Om<L> {
             metrics.pool_misses.clone(),
             metrics.pool_blocks.clone(),
         ));
-        let tokens = TokenMaker::new(key, config.read_token_life.as_millis());
+        let tokens = TokenMaker::new(key, config.read_token_ttl.as_millis());
         let leading = Some(log.state()).filter(|state| state.leader).map(|state| state.term);
-        let read_leases = ReadLeases::new(config.read_token_life.duration(), leading, env.clock.boot());
+        let read_leases = ReadLeases::new(config.read_token_ttl.duration(), leading, env.clock.boot());
         Self {
             log,
             cluster,

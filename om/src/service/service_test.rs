@@ -373,7 +373,7 @@ async fn a_failed_write_raises_the_epoch_before_it_commits() {
 
 #[tokio::test]
 async fn a_grant_that_is_not_renewed_ends_and_its_ids_are_freed() {
-    let it = setup(1000, |config| config.grant_life = TimeSpan::mins(10));
+    let it = setup(1000, |config| config.grant_ttl = TimeSpan::mins(10));
     it.bucket().await;
     let (kept, lost) = (it.grant(10).await, it.grant(10).await);
     it.put("a", &lost, 3).await.unwrap();
@@ -418,7 +418,7 @@ async fn the_pool_asks_the_scm_rarely_and_keeps_off_excluded_nodes() {
     let Reply::Grant(grant) = it.call(Op::AcquireGrant(acquire)).await.unwrap() else { panic!() };
     assert!(grant.ranges.iter().all(|range| !range.replicas.contains(&node(3))), "{grant:?}");
     it.scm.down.store(true, Ordering::SeqCst);
-    it.clock.advance(Config::default().pool_life.as_millis());
+    it.clock.advance(Config::default().pool_ttl.as_millis());
     let acquire = om::AcquireGrant { blocks: 5, max_block_length: 1 << 20, ..Default::default() };
     assert_eq!(code(it.call(Op::AcquireGrant(acquire)).await), ErrorCode::SafeMode, "stale ids are not given out");
 }
@@ -481,7 +481,7 @@ async fn reservations_follow_the_lengths_of_committed_blocks() {
     let it = setup(1000, |_| {});
     it.bucket().await;
     it.put("a", &it.grant(10).await, 0).await.unwrap();
-    it.clock.advance(Config::default().pool_life.as_millis());
+    it.clock.advance(Config::default().pool_ttl.as_millis());
     it.grant(10).await;
     let last = it.scm.calls.lock().pop();
     let Some(scm_request::Op::AllocateBlocks(request)) = last else { panic!("{last:?}") };
@@ -494,7 +494,7 @@ async fn one_scan_expires_all_overdue_grants() {
     for _ in 0..200 {
         it.grant(1).await;
     }
-    it.clock.advance(Config::default().grant_life.as_millis());
+    it.clock.advance(Config::default().grant_ttl.as_millis());
     assert_eq!(grant_expiry::step(&it.om).await.unwrap(), Step::Again);
     assert_eq!(grant_expiry::step(&it.om).await.unwrap(), Step::Idle);
     it.check();

@@ -23,7 +23,7 @@ async fn initiate(setup: &Setup, key: String) {
 async fn repair(setup: &Setup) -> Vec<usize> {
     let config = &setup.om.config;
     let lifetimes =
-        Lifetimes { read_token_ms: config.read_token_life.as_millis(), grant_ms: config.grant_life.as_millis() };
+        Lifetimes { read_token_ms: config.read_token_ttl.as_millis(), grant_ms: config.grant_ttl.as_millis() };
     let mut counts = Vec::new();
     for table in TABLES {
         let (repair, _) = plan(&*setup.om.log.store(), table, b"", setup.clock.now_ms(), lifetimes).unwrap();
@@ -50,16 +50,16 @@ async fn deadlines_in_the_future_move_back_and_keep_their_usual_delay() {
     assert_eq!(repair(&setup).await, [0, 0, 1, 1, 0, 1, 0]);
     assert_eq!(repair(&setup).await, [0; 7]);
     let (store, config) = (setup.om.log.store(), &setup.om.config);
-    let freed_ms = now_ms + config.read_token_life.as_millis();
+    let freed_ms = now_ms + config.read_token_ttl.as_millis();
     assert_eq!(key_purge::plan(&*store, freed_ms - 1).unwrap().blocks, 0);
     assert_eq!(key_purge::plan(&*store, freed_ms).unwrap().blocks, 1);
-    assert_eq!(grant_expiry::plan(&*store, now_ms).unwrap().1, Some(now_ms + config.grant_life.as_millis()));
+    assert_eq!(grant_expiry::plan(&*store, now_ms).unwrap().1, Some(now_ms + config.grant_ttl.as_millis()));
     assert_eq!(setup.get("k", false).await.unwrap().blocks.len(), 1);
 }
 
 #[tokio::test]
 async fn one_pass_of_housekeeping_aborts_all_old_uploads_and_no_new_one() {
-    let setup = setup(1000, |config| config.upload_life = ozone_common::config::TimeSpan::secs(3600));
+    let setup = setup(1000, |config| config.multipart_upload_ttl = ozone_common::config::TimeSpan::secs(3600));
     setup.bucket().await;
     for number in 0..200 {
         initiate(&setup, format!("{number:03}")).await;

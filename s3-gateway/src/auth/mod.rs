@@ -209,10 +209,10 @@ impl Gate {
         lookup: Lookup,
         clock: Arc<dyn Clock>,
         region: String,
-        secret_life: Duration,
+        secret_cache_ttl: Duration,
         session_key: [u8; 32],
     ) -> Self {
-        let secrets = SecretCache::new(lookup, clock, secret_life);
+        let secrets = SecretCache::new(lookup, clock, secret_cache_ttl);
         Self { secrets, sessions: Sessions::new(session_key), region }
     }
 

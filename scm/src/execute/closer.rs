@@ -296,7 +296,7 @@ impl Closer {
         let config = &self.scm.config;
         let limits = Limits {
             container_size: config.container_size.get(),
-            spent_close_ms: config.spent_close_after.as_millis(),
+            spent_close_ms: config.allocated_close_after.as_millis(),
             full_placement,
         };
         let step = plan(container, replicas, lost, self.scm.now_ms(), &limits);

@@ -281,7 +281,7 @@ impl Replicator {
         survey: &mut Survey,
     ) -> Result<()> {
         survey.copy.sort_by_key(|wanted| (wanted.spare, wanted.sound, wanted.container.id));
-        let most = most.min(self.scm.config.copies.saturating_sub(self.in_flight.copies()));
+        let most = most.min(self.scm.config.replication_tasks_max.saturating_sub(self.in_flight.copies()));
         let mut begun = 0;
         for wanted in &survey.copy {
             if targets.is_exhausted() || begun >= most {
@@ -442,7 +442,7 @@ impl Replicator {
             let fits = |holder: &&Holder| holder.node == *node && (!is_shard || [0, shard].contains(&holder.place));
             let kind = rank(wanted.holders.iter().find(fits)?, shard)?;
             let (load, uplink) = (self.in_flight.from(*node), self.in_flight.uplink(*node, target));
-            let is_busy = load.is_full() || uplink > self.scm.config.rack_copies;
+            let is_busy = load.is_full() || uplink > self.scm.config.rack_replication_tasks_max;
             Some((kind, is_busy, uplink > 0, load, *node))
         };
         let mut ranked: Vec<_> = others.filter_map(source).collect();

@@ -301,7 +301,7 @@ async fn copies_come_from_the_same_rack_where_they_can_and_few_from_others() {
         Wanted { container, holders, missing: Vec::new(), update: None, kept: Vec::new(), sound: 3, spare: 0, used: 1 };
     assert_eq!(replicator.sources(&wanted, 0, id(4)), [2, 1, 3].map(id));
     assert_eq!(replicator.sources(&wanted, 0, id(5)), [1, 2, 3].map(id));
-    for other in 0..replicator.scm.config.rack_copies as u64 {
+    for other in 0..replicator.scm.config.rack_replication_tasks_max as u64 {
         let ask = Ask::Copy { from: Some(id(4)), shard: None, bytes: 0, partial: false };
         replicator.in_flight.add(ContainerId::new(100 + other).unwrap(), id(5), ask, now);
     }

@@ -194,7 +194,7 @@ fn close_reason(container: &Container, replicas: &[Replica], now_ms: u64, limits
     // A packed container allocates no blocks, and packing has no time limit.
     let is_packed = matches!(container.replication.redundancy, Redundancy::EcPacked(_));
     if !is_packed && container.spent_ms > 0 && elapsed_ms(container.spent_ms, now_ms) >= limits.spent_close_ms {
-        return Some("all blocks are allocated and spent_close_after has passed");
+        return Some("all blocks are allocated and allocated_close_after has passed");
     }
     let is_young = elapsed_ms(container.opened_ms, now_ms) < DEGRADED_MS;
     if container.members.len() < container.replication.replicas() && limits.full_placement && !is_young {

@@ -371,7 +371,7 @@ mod tests {
                 Spec { ports: Ports { datanode: Some(65534), ..Ports::ANY }, ..spec(data.clone()) },
                 "beyond 65535".into(),
             ),
-            (set("om.grant_lif", "1s"), "did you mean `grant_life`?".into()),
+            (set("om.grant_tt", "1s"), "did you mean `grant_ttl`?".into()),
             (set("scm.stale_after", "1s"), "stale_after must be".into()),
             (set("s3.bind", "nonsense"), "host:port is needed".into()),
         ] {

@@ -1,9 +1,13 @@
 //! Reading settings: defaults, then the file, then the environment, then flags.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use serde::de::DeserializeOwned;
+use toml::de::{DeTable, Deserializer};
 use toml::{Table, Value};
+
+use super::alias::{ALIASES, Alias, rename_in_file, rename_override};
 
 /// What stands before the environment variables that are settings.
 const ENV_PREFIX: &str = "OZONE__";
@@ -61,7 +65,7 @@ pub fn load<T: DeserializeOwned>(sources: &Sources) -> Result<T, ConfigError> {
             let text =
                 std::fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.clone(), source })?;
             parse::<T>(path, &text)?;
-            text.parse::<Table>().map_err(|error| invalid_in_file(path, &text, &error))?
+            parse::<Table>(path, &text)?
         }
         None => Table::new(),
     };
@@ -84,18 +88,25 @@ pub fn load<T: DeserializeOwned>(sources: &Sources) -> Result<T, ConfigError> {
 /// # Errors
 /// As [`load`], with the line.
 pub fn parse<T: DeserializeOwned>(path: &Path, text: &str) -> Result<T, ConfigError> {
-    toml::from_str(text).map_err(|error| invalid_in_file(path, text, &error))
+    let invalid = |error: toml::de::Error| invalid_in_file(path, text, error.span(), error.message());
+    let mut file = DeTable::parse(text).map_err(invalid)?;
+    rename_in_file(file.get_mut()).map_err(|conflict| {
+        let Alias { old, new, .. } = conflict.get_ref();
+        let message = format!("`{old}` is the old name of `{new}`, which is also set; remove one of them");
+        invalid_in_file(path, text, Some(conflict.span()), &message)
+    })?;
+    T::deserialize(Deserializer::from(file)).map_err(invalid)
 }
 
-fn invalid_in_file(path: &Path, text: &str, error: &toml::de::Error) -> ConfigError {
-    let origin = match error.span() {
+fn invalid_in_file(path: &Path, text: &str, span: Option<Range<usize>>, message: &str) -> ConfigError {
+    let origin = match span {
         Some(span) => {
             let line = 1 + text.bytes().take(span.start).filter(|byte| *byte == b'\n').count();
             format!("`{}` line {line}", path.display())
         }
         None => format!("`{}`", path.display()),
     };
-    ConfigError::Invalid { origin, message: explain(error.message()) }
+    ConfigError::Invalid { origin, message: explain(message) }
 }
 
 /// Puts one value in. The text is taken as a TOML value where the setting wants one (`true`, `3`, `["a"]`), else as a string.
@@ -113,6 +124,7 @@ fn set<T: DeserializeOwned>(table: Table, key: &[String], text: &str, origin: &s
                 .ok_or_else(|| fail(format!("`{section}` is a value, not a section")))?;
         }
         place.insert(last.clone(), value);
+        rename_override(&mut table);
         Ok(table)
     };
     let as_text = put(Value::String(text.to_owned()))?;
@@ -137,7 +149,10 @@ fn explain(message: &str) -> String {
     let Some((unknown, known)) = message.strip_prefix("unknown field `").and_then(|rest| rest.split_once('`')) else {
         return message.to_owned();
     };
-    let known: Vec<&str> = known.split('`').skip(1).step_by(2).collect();
+    let all: Vec<&str> = known.split('`').skip(1).step_by(2).collect();
+    // serde also lists the old names that a type accepts itself; do not suggest them.
+    let is_old = |name: &str| ALIASES.iter().any(|alias| alias.old == name && all.contains(&alias.new));
+    let known: Vec<&str> = all.iter().copied().filter(|name| !is_old(name)).collect();
     match known.iter().min_by_key(|name| distance(unknown, name)) {
         Some(nearest) if distance(unknown, nearest) <= nearest.len().max(unknown.len()) / 2 => {
             format!("`{unknown}` is not a known setting; did you mean `{nearest}`?")

@@ -4,10 +4,12 @@
 //! file, then the environment (`OZONE__SECTION__KEY`), then flags. A name that is not known is refused with the nearest
 //! one that is, so that a slip of the pen never silently leaves a default in force.
 
+mod alias;
 mod load;
 mod render;
 mod units;
 
+pub use alias::{ALIASES, Alias};
 pub use load::{ConfigError, Sources, load, parse};
 pub use render::{Definition, render};
 pub use units::{ByteSize, TimeSpan};

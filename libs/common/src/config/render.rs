@@ -115,15 +115,17 @@ fn parse<'a>(definition: &Definition<'a>) -> Option<Vec<Field<'a>>> {
     let head = format!("pub struct {} {{", definition.name);
     let mut lines = definition.source.lines().skip_while(|line| line.trim() != head);
     lines.next()?;
-    let (mut fields, mut about, mut skipped) = (Vec::new(), Vec::new(), false);
+    let (mut fields, mut about, mut skipped, mut renamed) = (Vec::new(), Vec::new(), false, None);
     for line in lines {
         let line = line.trim();
         if let Some(comment) = line.strip_prefix("///") {
             about.push(comment.trim());
         } else if line.starts_with("#[serde(skip)]") {
             skipped = true;
+        } else if let Some(rest) = line.strip_prefix("#[serde(rename = \"") {
+            renamed = rest.split('"').next();
         } else if let Some((name, _)) = line.strip_prefix("pub ").and_then(|rest| rest.split_once(':')) {
-            let field = Field { name, about: std::mem::take(&mut about) };
+            let field = Field { name: renamed.take().unwrap_or(name), about: std::mem::take(&mut about) };
             if !std::mem::take(&mut skipped) {
                 fields.push(field);
             }
@@ -155,8 +157,8 @@ mod tests {
         #[derive(Default)]
         pub struct Role {
             /// Where it listens.
-            #[serde(rename = \"x\")]
-            pub bind: String,
+            #[serde(rename = \"bind\", alias = \"address\")]
+            pub address: String,
             /// Where it logs.
             pub log: Option<String>,
             /// How it is tuned.
