@@ -5,6 +5,8 @@
 
 mod address;
 mod admin;
+#[cfg(test)]
+mod compatibility;
 mod completion;
 mod config;
 mod confirm;
@@ -16,6 +18,8 @@ mod fs;
 mod init;
 mod progress;
 mod render;
+#[cfg(test)]
+mod repository;
 mod role;
 mod runtime;
 mod s3;

@@ -1,6 +1,7 @@
 //! The client against datanodes and a key-space manager that do as they are told, faults included.
 
 mod cluster;
+mod compatibility;
 mod degraded;
 mod fake_datanode;
 mod fake_om;
