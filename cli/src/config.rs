@@ -83,7 +83,8 @@ impl Config {
     }
 }
 
-fn default_file() -> Result<String> {
+/// Returns the text that `ozone config default` prints.
+pub fn default_file() -> Result<String> {
     Ok(HEAD.to_owned() + &render(&Settings::default(), &DEFINITIONS, &HIDDEN)?)
 }
 

@@ -17,6 +17,8 @@ mod freon;
 mod fs;
 mod init;
 mod progress;
+#[cfg(test)]
+mod reference;
 mod render;
 #[cfg(test)]
 mod repository;
