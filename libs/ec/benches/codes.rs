@@ -1,10 +1,13 @@
-//! What a byte of data costs on one core: its parity, whole stripes at once or as a writer streams them, and lost cells from those left.
+//! Measures the single-core throughput of encoding whole stripes, encoding streamed stripes and reconstructing lost
+//! cells.
 //!
-//! `cargo bench -p ozone-ec` prints GB/s for each kernel that this processor has. Cells are of 1 MiB; bytes are those of the data cells, also
-//! where parity cells are read in place of lost ones. Time is the thread's on the CPU, for what other programs take is noise. They slow
-//! memory down all the same, so beside the median stands what the fastest tenth of the runs reached.
+//! `cargo bench -p ozone-ec` prints GB/s for each kernel that this processor supports. Cells are 1 MiB. Throughput
+//! counts the bytes of the data cells, even if parity cells are read in place of lost ones.
+//!
+//! The benchmark measures thread CPU time to exclude other programs. Those programs still compete for memory bandwidth,
+//! so the output shows the 90th percentile of throughput next to the median.
 
-#![allow(missing_docs, reason = "a program")]
+#![allow(missing_docs, reason = "a benchmark has no public API")]
 
 use std::time::Duration;
 
@@ -19,7 +22,7 @@ fn cpu() -> Duration {
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// Speed of a step that takes so many bytes: the median, and what a tenth of the runs reached.
+/// Measures the throughput of a step that processes `bytes` bytes, and formats the median and the 90th percentile.
 fn measure(bytes: usize, mut step: impl FnMut()) -> String {
     let mut speeds: Vec<f64> = (0..RUNS)
         .map(|_| {
@@ -41,13 +44,13 @@ fn cells(count: usize) -> Vec<Buffer> {
     (0..count).map(cell).collect()
 }
 
-/// Lost data cells, the first so many, out of all others and as much parity.
+/// Measures the reconstruction of the first `lost` data cells from the other data cells and `lost` parity cells.
 fn reconstruct(codec: &Codec, cells: &mut [Buffer], lost: usize) -> String {
     let data = codec.code().data();
     let (wanted, present) = cells.split_at_mut(lost);
     let present: Vec<(usize, &[u8])> = (lost..).zip(present[..data].iter().map(|cell| &cell[..])).collect();
     let mut wanted: Vec<(usize, &mut [u8])> = wanted.iter_mut().map(|cell| &mut cell[..]).enumerate().collect();
-    measure(data * CELL, || codec.reconstruct(&present, &mut wanted).expect("the shards are right"))
+    measure(data * CELL, || codec.reconstruct(&present, &mut wanted).expect("the shards should be valid"))
 }
 
 fn main() {
@@ -58,17 +61,18 @@ fn main() {
             let codec = Codec::with_kernel(code, kernel);
             let mut cells = cells(code.shards());
             let (data, parity) = cells.split_at_mut(code.data());
-            let encode = measure(code.data() * CELL, || codec.encode(data, parity).expect("the shards are right"));
+            let encode =
+                measure(code.data() * CELL, || codec.encode(data, parity).expect("the shards should be valid"));
             let [one, all] = [1, code.parity()].map(|lost| reconstruct(&codec, &mut cells, lost));
             println!("{:9} {:8} {encode}  {one}  {all}", kernel.to_string(), code.to_string());
         }
     }
-    println!("\nstreamed by cells, with the first of these kernels");
+    println!("\nstreaming encode, one cell at a time, with the fastest kernel");
     for scheme in Scheme::all().filter(|scheme| scheme.cell_size() == CELL) {
         let cells = cells(scheme.code().data());
         let speed = measure(cells.len() * CELL, || {
             let mut stripe = Stripe::new(scheme);
-            cells.iter().for_each(|cell| stripe.write(cell).expect("they fit"));
+            cells.iter().for_each(|cell| stripe.write(cell).expect("the cells should fit in the stripe"));
             stripe.finish();
         });
         println!("{:18} {speed}", scheme.to_string());

@@ -1,4 +1,4 @@
-//! Whole shards: parity of data, and any shards from any others.
+//! Encodes and reconstructs whole shards.
 
 use std::ops::{Deref, DerefMut};
 
@@ -7,38 +7,41 @@ use ozone_common::{Error, Result};
 use crate::matrix::{Factors, factors};
 use crate::{Code, Kernel};
 
-/// A code, ready to compute. It costs about a microsecond to make.
+/// An encoder and decoder for one erasure code. Creating one takes about a microsecond.
 ///
-/// All shards of a call are equally long: any length, beginning anywhere in memory. A call takes as long as it takes to read the shards
-/// (25 µs for each MiB, at best), so callers on a thread that others wait for pass ranges of long ones.
+/// All shards passed to one call must have the same length, but may have any length and alignment. A call is bound by
+/// memory bandwidth (at best 25 µs per MiB), so callers on a latency-sensitive thread should pass long shards in
+/// ranges.
 #[derive(Clone, Debug)]
 pub struct Codec {
     code: Code,
     kernel: Kernel,
-    /// By data shard, those of the parity shards.
+    /// The parity coefficients of each data shard.
     parity: Vec<Factors>,
 }
 
 impl Codec {
-    /// That of `code`, with the fastest kernel that this processor has.
+    /// Creates a codec for `code` with the fastest kernel that this processor supports.
     pub fn new(code: Code) -> Self {
         Self::with_kernel(code, Kernel::best())
     }
-    /// The same with another kernel, for tests and measurements: all compute the same.
+    /// Creates a codec with a specific kernel, for tests and benchmarks. All kernels produce the same output.
     pub fn with_kernel(code: Code, kernel: Kernel) -> Self {
         let shards: Vec<usize> = (0..code.shards()).collect();
         let (data, parity) = shards.split_at(code.data());
         Self { code, kernel, parity: factors(code, data, parity) }
     }
-    /// What it computes.
+    /// Returns the erasure code that this codec implements.
     pub const fn code(&self) -> Code {
         self.code
     }
 
-    /// Computes all parity shards from all data shards, each in the order of their indexes. What `parity` held is of no meaning.
+    /// Computes all parity shards from all data shards, and overwrites `parity` with them. Both slices are ordered by
+    /// shard index.
     ///
     /// # Errors
-    /// `InvalidArgument` where there are more or fewer shards than the code has, or one is not as long as the others. Then nothing was written.
+    /// `InvalidArgument` if the number of shards does not match the code or the shards differ in length. Nothing is
+    /// written in that case.
     pub fn encode<D, P>(&self, data: &[D], parity: &mut [P]) -> Result<()>
     where
         D: Deref<Target = [u8]>,
@@ -53,11 +56,12 @@ impl Codec {
         Ok(())
     }
 
-    /// Computes `wanted` shards from `present` ones: pairs of an index (data from 0, then parity) and the shard, in any order.
+    /// Reconstructs the `targets` shards from the `present` shards. Each element pairs a shard index with the shard's
+    /// bytes, in any order. Data shards are numbered from 0, followed by the parity shards.
     ///
     /// # Errors
-    /// `InvalidArgument` where `present` are not exactly as many as the code has data shards, an index is not the code's or comes twice (a
-    /// wanted shard that is present, too), or a shard is not as long as the others. Then nothing was written.
+    /// `InvalidArgument` if the number of present shards differs from the code's number of data shards, an index is out
+    /// of range or occurs twice across both slices, or the shards differ in length. Nothing is written in that case.
     pub fn reconstruct<P, W>(&self, present: &[(usize, P)], wanted: &mut [(usize, W)]) -> Result<()>
     where
         P: Deref<Target = [u8]>,
@@ -72,7 +76,7 @@ impl Codec {
         Ok(())
     }
 
-    /// Computes parity for part of one data shard: on top of what `parity` holds, unless it is the first.
+    /// Adds a range of data shard `index` to the same range of the parity. Shard 0 overwrites the parity instead.
     pub(crate) fn add(&self, index: usize, data: &[u8], parity: &mut [&mut [u8]]) {
         self.kernel.combine(&self.parity[index..=index], &[data], parity, index > 0);
     }
@@ -84,8 +88,8 @@ impl Codec {
         Ok(())
     }
 
-    /// Checks the indexes of inputs and then outputs, and the lengths of both. After it `wanted` shards are at most as many as the code has
-    /// of parity, for all others are present.
+    /// Validates the indexes (inputs first, then outputs) and the lengths of all shards. Success implies that there are
+    /// no more outputs than parity shards, because all other indexes belong to inputs.
     fn check_shards(
         &self,
         indexes: impl Iterator<Item = usize>,
@@ -96,10 +100,10 @@ impl Codec {
         let (mut seen, mut first) = (0_u32, None);
         for (index, length) in indexes.zip(lengths) {
             if index >= self.code.shards() {
-                return Err(Error::invalid(format!("{} has no shard {index}: they are counted from 0", self.code)));
+                return Err(Error::invalid(format!("{} has no shard {index}: shard indexes start at 0", self.code)));
             }
             if seen >> index & 1 == 1 {
-                return Err(Error::invalid(format!("shard {index} is named twice")));
+                return Err(Error::invalid(format!("shard {index} is specified twice")));
             }
             seen |= 1 << index;
             let (first, expected) = *first.get_or_insert((index, length));

@@ -1,13 +1,13 @@
-//! GF(2⁸): bytes as polynomials over GF(2), modulo x⁸ + x⁴ + x³ + x² + 1.
+//! Arithmetic in GF(2⁸), which treats bytes as polynomials over GF(2), modulo x⁸ + x⁴ + x³ + x² + 1.
 //!
-//! To add is to XOR. Each byte but 0 is a power of 2, so to multiply is to add logarithms.
+//! Addition is XOR. Every nonzero element is a power of 2, so multiplication adds logarithms.
 
-/// x⁸ + x⁴ + x³ + x² + 1, as ISA-L and Ozone have it.
+/// The field polynomial x⁸ + x⁴ + x³ + x² + 1, which ISA-L and Ozone also use.
 const POLYNOMIAL: u16 = 0x11d;
-/// 2 to this power is 1 again.
+/// The order of the multiplicative group: 2 raised to this power is 1.
 const ORDER: usize = 255;
 
-/// 2^i by i; twice over, so that the sum of two logarithms is an index.
+/// Maps `i` to 2^i. The table repeats once, so that the sum of two logarithms is a valid index.
 const POWERS: [u8; 2 * ORDER] = {
     let mut powers = [1; 2 * ORDER];
     let mut i = 1;
@@ -19,7 +19,7 @@ const POWERS: [u8; 2 * ORDER] = {
     powers
 };
 
-/// i by 2^i. Nobody asks for that of 0, which has none.
+/// Maps 2^i to `i`. The entry for 0 is unused, because 0 has no logarithm.
 const LOGARITHMS: [u8; 256] = {
     let mut logarithms = [0; 256];
     let mut i = 0;
@@ -30,7 +30,7 @@ const LOGARITHMS: [u8; 256] = {
     logarithms
 };
 
-/// a · b.
+/// Returns the product a · b.
 pub(crate) const fn multiply(a: u8, b: u8) -> u8 {
     if a == 0 || b == 0 {
         return 0;
@@ -38,13 +38,13 @@ pub(crate) const fn multiply(a: u8, b: u8) -> u8 {
     POWERS[LOGARITHMS[a as usize] as usize + LOGARITHMS[b as usize] as usize]
 }
 
-/// 1 / a.
+/// Returns the multiplicative inverse of `a`, which must not be 0.
 pub(crate) const fn invert(a: u8) -> u8 {
     assert!(a != 0, "0 has no inverse");
     POWERS[ORDER - LOGARITHMS[a as usize] as usize]
 }
 
-/// The same by the definition: sums of shifted polynomials. What tests compare with.
+/// Multiplies by summing shifted polynomials. Tests use this as the reference implementation.
 #[cfg(test)]
 pub(crate) fn multiply_plainly(a: u8, b: u8) -> u8 {
     let product = (0..8).filter(|bit| b >> bit & 1 == 1).fold(0, |sum, bit| sum ^ u16::from(a) << bit);

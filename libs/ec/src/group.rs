@@ -1,21 +1,23 @@
-//! Small blocks coded together.
+//! Groups of small blocks that are erasure-coded together.
 //!
-//! Shards of a small block would be as long as the block, so that its parity would cost as much as copies. A container that has been filled with small blocks is packed instead:
+//! The parity shards of a small block would each be as long as the block itself, and would cost as much as replicas. A
+//! container that is full of small blocks is therefore packed:
 //! ```text
 //!  rs-3-2      column 0     1     2   │   3    4
-//!  group           a        b    c d  │   P    P     whole blocks in columns, and parity of these
-//!                  e e      f    g    │   T    T     behind it the trailer: which blocks are in the group
+//!  group           a        b    c d  │   P    P     whole blocks in columns, and their parity
+//!                  e e      f    g    │   T    T     the trailer, which lists the group's blocks
 //! ```
-//! A block lies in the column that its number says ([`Code::column`]), one behind the other in the order of numbers, and is stored there as it was: who reads it asks one
-//! datanode. Missing bytes count as zeros, and parity is as long as the longest column. The format is told in docs/internals/formats/packed.md.
+//! A block's number determines its column ([`Code::column`]). Each column stores its blocks unchanged and in ascending
+//! order, so reading a block involves only one datanode. Shorter columns count as padded with zeros, and the parity is
+//! as long as the longest column. The format is specified in docs/internals/formats/packed.md.
 
 use ozone_common::checksum::crc32c;
 
 use crate::Scheme;
 
-/// LIMIT: bytes of a column: who packs has a whole group in memory.
+/// LIMIT: Maximum bytes per column, because packing holds a whole group in memory.
 const COLUMN_MAX: u32 = 3 << 20;
-/// LIMIT: blocks of a group.
+/// LIMIT: Maximum number of blocks in a group.
 const BLOCKS_MAX: usize = 16 << 10;
 
 const VERSION: u8 = 1;
@@ -26,32 +28,33 @@ const _: () = assert!(ozone_common::limits::SMALL_BLOCK_MAX <= COLUMN_MAX as usi
 /// A small block in a group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Member {
-    /// Its number in the container.
+    /// The block's number within its container.
     pub local: u32,
-    /// The epoch that it is stored under.
+    /// The epoch under which the block is stored.
     pub epoch: u32,
-    /// Bytes, at least 1.
+    /// The block's length in bytes, which is at least 1.
     pub length: u32,
-    /// CRC32C of these.
+    /// The CRC32C of the block's data.
     pub crc32c: u32,
 }
 
-/// Blocks that are coded together, by number.
+/// Blocks that are erasure-coded together, in ascending order of block number.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Group {
     scheme: Scheme,
     members: Vec<Member>,
-    /// Bytes of each column.
+    /// The length of each column in bytes.
     columns: Vec<u32>,
 }
 
 impl Group {
-    /// One without blocks.
+    /// Creates an empty group.
     pub fn new(scheme: Scheme) -> Self {
         Self { scheme, members: Vec::new(), columns: vec![0; scheme.code().data()] }
     }
 
-    /// Puts a block behind the others. False where it belongs into the next group, or does not follow the last.
+    /// Appends a block. Returns `false` and changes nothing if the block does not fit, is empty or does not have a
+    /// higher number than the last block.
     pub fn add(&mut self, member: Member) -> bool {
         let bytes = &mut self.columns[self.scheme.code().column(member.local)];
         let fits = bytes.checked_add(member.length).is_some_and(|bytes| bytes <= COLUMN_MAX);
@@ -64,17 +67,17 @@ impl Group {
         true
     }
 
-    /// Its blocks, by number.
+    /// Returns the blocks in ascending order of block number.
     pub fn members(&self) -> &[Member] {
         &self.members
     }
 
-    /// Bytes that parity has: those of the longest column.
+    /// Returns the length of each parity cell in bytes, which equals the length of the longest column.
     pub fn cell(&self) -> u32 {
         self.columns.iter().copied().max().unwrap_or(0)
     }
 
-    /// The blocks of a column, from 0, and where in it each begins.
+    /// Returns the blocks of a column with their offsets in that column. Columns are numbered from 0.
     pub fn of_column(&self, column: usize) -> impl Iterator<Item = (u32, Member)> {
         let (code, mut end) = (self.scheme.code(), 0);
         let here = self.members.iter().filter(move |member| code.column(member.local) == column);
@@ -84,17 +87,17 @@ impl Group {
         })
     }
 
-    /// A block of it, and where in its column it begins.
+    /// Returns the block with the given number and its offset in its column.
     pub fn find(&self, local: u32) -> Option<(u32, Member)> {
         self.of_column(self.scheme.code().column(local)).find(|(_, member)| member.local == local)
     }
 
-    /// Bytes of a block with its parity: the trailer stands behind it.
+    /// Returns the stored length of a parity block in bytes: the parity followed by the trailer.
     pub fn stored_length(&self) -> u32 {
         self.cell() + Self::trailer_size(self.members.len()) as u32
     }
 
-    /// As it stands behind each parity.
+    /// Encodes the trailer that follows each parity cell.
     pub fn trailer(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(Self::trailer_size(self.members.len()));
         for Member { local, epoch, length, crc32c } in &self.members {
@@ -110,10 +113,10 @@ impl Group {
         members * ENTRY_BYTES + Self::FOOT_BYTES
     }
 
-    /// Bytes at the end of a trailer that say how long it is.
+    /// Size in bytes of the footer at the end of a trailer, from which the trailer's length can be computed.
     pub const FOOT_BYTES: usize = 12;
 
-    /// How long the trailer is that ends so; `None` where it is none.
+    /// Returns the length of the trailer that ends with `footer`, or `None` if the footer is invalid.
     pub fn trailer_length(foot: &[u8]) -> Option<usize> {
         let [count @ .., VERSION, _, 0, 0, _, _, _, _] = *foot.first_chunk::<{ Self::FOOT_BYTES }>()? else {
             return None;
@@ -122,7 +125,7 @@ impl Group {
         (1..=BLOCKS_MAX).contains(&count).then(|| Self::trailer_size(count))
     }
 
-    /// Reads what [`Group::trailer`] gave; `None` for anything else.
+    /// Decodes the result of [`Group::trailer`]. Returns `None` if the trailer is invalid.
     pub fn decode(trailer: &[u8]) -> Option<Self> {
         let foot = trailer.last_chunk::<{ Self::FOOT_BYTES }>()?;
         let (body, crc) = trailer.split_last_chunk::<4>()?;
@@ -153,14 +156,14 @@ mod tests {
         Member { local, epoch: 3, length, crc32c: local ^ length }
     }
 
-    /// Cuts blocks into groups as a writer does.
+    /// Splits blocks into groups in the same way as the packer.
     fn groups(scheme: Scheme, members: impl IntoIterator<Item = Member>) -> Vec<Group> {
         let mut all = vec![Group::new(scheme)];
         for member in members {
             let fits = all.last_mut().is_some_and(|group| group.add(member));
             if !fits {
                 let mut next = Group::new(scheme);
-                assert!(next.add(member), "one block fits a fresh group");
+                assert!(next.add(member), "a single block should fit in an empty group");
                 all.push(next);
             }
         }
@@ -208,7 +211,8 @@ mod tests {
         }
     }
 
-    /// Whichever blocks are left of a container: what was deleted may follow any step. Steps whose products with φ are nearly whole columns are the worst.
+    /// Columns must stay balanced even if deletes leave only every n-th block of a container. The worst cases are steps
+    /// whose product with φ is close to a whole number of columns.
     #[test]
     fn columns_are_alike() {
         for scheme in Scheme::all() {
@@ -235,7 +239,7 @@ mod tests {
         assert!(!group.add(member(5, 0)) && group.add(member(5, COLUMN_MAX)));
         let same = (6..).find(|local| Code::Rs3_2.column(*local) == Code::Rs3_2.column(5)).unwrap();
         assert!(!group.add(member(same, 1)) && !group.add(member(4, 1)) && !group.add(member(5, 1)));
-        assert!(group.add(member(same + 1, 1)), "another column has room");
+        assert!(group.add(member(same + 1, 1)), "another column should have space");
     }
 
     #[test]
@@ -244,7 +248,7 @@ mod tests {
         for (local, length, crc32c) in [(1, 100, 0x0a0b_0c0d), (2, 300, 7), (4, 50, 8)] {
             assert!(group.add(Member { local, epoch: 2, length, crc32c }));
         }
-        let example = FORMAT.lines().find_map(|line| line.strip_prefix("trailer: ")).expect("there is an example");
+        let example = FORMAT.lines().find_map(|line| line.strip_prefix("trailer: ")).expect("no example in the doc");
         assert_eq!(hex::encode(group.trailer()), example.replace(' ', ""));
         assert_eq!([1, 2, 4].map(|local| Code::Rs3_2.column(local)), [1, 0, 1]);
     }

@@ -1,65 +1,66 @@
-//! How a block lies on its shards, and what each shard says of it.
+//! The layout of a block across its shards, and the trailer that each shard stores.
 //!
 //! ```text
 //!  rs-3-2     shard 0    1    2  │   3    4
-//!  stripe 0         A    B    C  │   P    P     cells of data, and their parity
-//!  stripe 1         D    E       │   P    P     of a block that ends within E: parity is as long as the first cell
-//!  behind it        T    T    T  │   T    T     the trailer, the same on all
+//!  stripe 0         A    B    C  │   P    P     data cells and their parity
+//!  stripe 1         D    E       │   P    P     the block ends in E; parity is as long as the first cell
+//!  trailer          T    T    T  │   T    T     identical on all shards
 //! ```
-//! Cells are as Ozone and HDFS have them. The trailer is ours (docs/internals/formats/shard.md): with it datanodes rebuild a shard without asking how long
-//! the block was, and see whether what they made is what was lost.
+//! The cell layout is the same as in Ozone and HDFS. The trailer is specific to O3 (docs/internals/formats/shard.md).
+//! It lets datanodes reconstruct a shard without looking up the block's length, and verify the result.
 
 use ozone_common::checksum::crc32c;
 
 use crate::{Code, Scheme};
 
-/// Where the bytes of a block are.
+/// The mapping from a block's bytes to its shards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Layout {
     scheme: Scheme,
     length: u64,
 }
 
-/// Bytes of a block that lie one behind the other on a shard.
+/// A range of a block that is stored contiguously on one shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cell {
-    /// Which shard, from 0.
+    /// The shard's index, starting at 0.
     pub shard: usize,
-    /// Where on the shard they begin.
+    /// The offset of the range within the shard.
     pub offset: u64,
-    /// How many they are, up to the cell's end or the block's.
+    /// The length of the range in bytes, up to the end of the cell or of the block.
     pub length: u64,
 }
 
 impl Layout {
-    /// Of a block of `length` bytes.
+    /// Creates the layout of a block of `length` bytes.
     pub const fn new(scheme: Scheme, length: u64) -> Self {
         Self { scheme, length }
     }
-    /// How it is cut.
+    /// Returns the erasure coding scheme.
     pub const fn scheme(self) -> Scheme {
         self.scheme
     }
-    /// Bytes of the block.
+    /// Returns the block's length in bytes.
     pub const fn length(self) -> u64 {
         self.length
     }
 
-    /// Bytes of a shard before its trailer.
+    /// Returns the length of a shard in bytes, excluding its trailer.
     pub fn shard_length(self, shard: usize) -> u64 {
         let (stripe, cell) = (self.scheme.stripe_size() as u64, self.scheme.cell_size() as u64);
-        // Parity is as long as the first cell.
+        // Parity is as long as the first cell of the stripe.
         let before = if shard < self.scheme.code().data() { shard as u64 * cell } else { 0 };
         let last = (self.length % stripe).saturating_sub(before).min(cell);
         self.length / stripe * cell + last
     }
 
-    /// Bytes of a shard as it is stored.
+    /// Returns the length of a shard in bytes, including its trailer.
     pub fn stored_length(self, shard: usize) -> u64 {
         self.shard_length(shard) + Trailer::size(self.scheme.code()) as u64
     }
 
-    /// The cell with byte `at` of the block, from that byte on. Empty at the block's end.
+    /// Returns the rest of the cell that contains byte `offset` of the block. The result is empty at the end of the
+    /// block.
     pub fn cell(self, at: u64) -> Cell {
         let (stripe, cell) = (self.scheme.stripe_size() as u64, self.scheme.cell_size() as u64);
         let in_stripe = at % stripe;
@@ -71,12 +72,12 @@ impl Layout {
     }
 }
 
-/// What stands behind the bytes of each shard.
+/// The metadata that follows the data of each shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Trailer {
-    /// Of the block.
+    /// The block's layout.
     pub layout: Layout,
-    /// CRC32C of each shard's bytes before its trailer.
+    /// The CRC32C of each shard, excluding its trailer.
     pub crcs: Vec<u32>,
 }
 
@@ -84,12 +85,12 @@ const VERSION: u8 = 1;
 const HEAD_BYTES: usize = 12;
 
 impl Trailer {
-    /// Bytes of the trailers of a code.
+    /// Returns the size of a trailer for `code` in bytes.
     pub const fn size(code: Code) -> usize {
         HEAD_BYTES + 4 * code.shards() + 4
     }
 
-    /// As it is stored.
+    /// Encodes the trailer in its stored format.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![VERSION, self.layout.scheme.number(), 0, 0];
         bytes.extend_from_slice(&self.layout.length.to_le_bytes());
@@ -98,7 +99,7 @@ impl Trailer {
         bytes
     }
 
-    /// Reads what [`Trailer::encode`] gave; `None` for anything else.
+    /// Decodes the result of [`Trailer::encode`]. Returns `None` if the trailer is invalid.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (body, crc) = bytes.split_last_chunk::<4>()?;
         let (head, crcs) = body.split_first_chunk::<HEAD_BYTES>()?;
@@ -122,7 +123,7 @@ mod tests {
         proptest::sample::select(Scheme::all().collect::<Vec<_>>())
     }
 
-    /// Lengths and places near the edges of cells and stripes.
+    /// Returns a length or offset near a cell or stripe boundary.
     fn near(scheme: Scheme, cells: u64, off: i64) -> u64 {
         (cells * scheme.cell_size() as u64).saturating_add_signed(off)
     }
@@ -134,7 +135,7 @@ mod tests {
             let shards = scheme.code().shards();
             let data: u64 = (0..scheme.code().data()).map(|shard| layout.shard_length(shard)).sum();
             prop_assert_eq!(data, layout.length());
-            // Cell after cell, each shard is filled from its begin to its end.
+            // Walking the cells in order fills each shard contiguously from start to end.
             let mut filled = vec![0; shards];
             let mut at = 0;
             while at < layout.length() {
@@ -147,7 +148,7 @@ mod tests {
                 let expected = if shard < scheme.code().data() { *filled } else { layout.shard_length(0) };
                 prop_assert_eq!(layout.shard_length(shard), expected);
             }
-            // Within a cell the place moves with the byte.
+            // Within a cell, the shard offset advances with the block offset.
             let at = near(scheme, from, off);
             let (cell, next) = (layout.cell(at), layout.cell(at + 1));
             if cell.length > 1 {
@@ -177,7 +178,7 @@ mod tests {
     fn the_documented_trailer_is_the_written_one() {
         let scheme = "rs-3-2-1024k".parse().unwrap();
         let trailer = Trailer { layout: Layout::new(scheme, 5_000_000), crcs: vec![1, 2, 3, 4, 5] };
-        let example = FORMAT.lines().find_map(|line| line.strip_prefix("trailer: ")).expect("there is an example");
+        let example = FORMAT.lines().find_map(|line| line.strip_prefix("trailer: ")).expect("no example in the doc");
         assert_eq!(hex::encode(trailer.encode()), example.replace(' ', ""));
     }
 }

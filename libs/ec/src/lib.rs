@@ -1,18 +1,21 @@
-//! Erasure codes: parity for data, and what was lost from what is left.
+//! Erasure coding: computes parity shards and reconstructs lost shards.
 //!
-//! A code makes `m` parity shards for `k` data shards, and any `k` of these `k + m` give back the others. Parity is byte for byte what
-//! ISA-L and Apache Ozone make of the same data, so either side reads and repairs what the other wrote.
+//! A code computes `m` parity shards from `k` data shards, and any `k` of the `k + m` shards are enough to reconstruct
+//! the rest. The parity is byte-identical to that of ISA-L and Apache Ozone, so each implementation can read and repair
+//! the other's data.
 //!
 //! ```text
-//!   a writer, as bytes arrive ──▶ stripe.rs ──▶ codec.rs ◀── whole shards: encode, reconstruct
+//!   a writer's byte stream ─────▶ stripe.rs ──▶ codec.rs ◀── whole shards: encode, reconstruct
 //!                                                  │
-//!           matrix.rs: by what to multiply ◀───────┴───────▶ kernel/: sums of products, as fast as the processor can
+//!              matrix.rs: the coefficients ◀───────┴───────▶ kernel/: SIMD multiply-accumulate
 //! ```
-//! - Byte `i` of a shard depends on byte `i` of others only. So a range of a lost shard needs just that range of `k` others.
-//! - A code brings back what is known to be lost. It does not notice a wrong byte, and makes others of it. So callers check what they put in
-//!   (`common::checksum`), and what comes out against the checksums of what was lost.
 //!
-//! This is a crate of its own so that builds for tests can optimise it.
+//! - Byte `i` of a shard depends only on byte `i` of the other shards. Reconstructing a range of a lost shard therefore
+//!   needs only the same range of `k` other shards.
+//! - A code repairs erasures, but does not detect corruption: a corrupt input byte produces corrupt output. Callers
+//!   must verify the inputs (`common::checksum`), and verify the output against the checksums of the lost shard.
+//!
+//! This is a separate crate so that test builds can compile it with optimizations.
 
 mod codec;
 #[cfg(test)]

@@ -1,17 +1,18 @@
-//! By what to multiply shards so that their sum is another shard.
+//! Computes the coefficients that express one shard as a linear combination of others.
 //!
-//! Parity shard `p` holds data shard `d` times 1 / (p ⊕ d), where shards are counted from 0 and data comes first: a Cauchy matrix, as
-//! ISA-L's `gf_gen_cauchy1_matrix` and `RSUtil.genCauchyMatrix` of Hadoop and Ozone make it. All its square parts can be inverted, and
-//! that is why any `k` shards give back the others. For `xor` all factors are 1.
+//! Shards are numbered from 0, with the data shards first. In parity shard `p`, data shard `d` has the coefficient 1 /
+//! (p ⊕ d). This is the Cauchy matrix that ISA-L's `gf_gen_cauchy1_matrix` and `RSUtil.genCauchyMatrix` in Hadoop and
+//! Ozone generate. Every square submatrix of it is invertible, so any `k` shards can reconstruct the rest. For `xor`,
+//! all coefficients are 1.
 
 use std::array::from_fn;
 
 use crate::Code;
 use crate::field::{invert, multiply};
 
-/// LIMIT: parity shards of a code.
+/// LIMIT: Maximum number of parity shards in a code.
 pub(crate) const PARITY_MAX: usize = 4;
-/// LIMIT: shards of a code.
+/// LIMIT: Maximum total number of shards in a code.
 const SHARDS_MAX: usize = 14;
 
 const _: () = {
@@ -23,20 +24,22 @@ const _: () = {
     }
 };
 
-/// By what one shard is multiplied for each of up to [`PARITY_MAX`] sums; those past the last are 0.
+/// The coefficients of one input shard for up to [`PARITY_MAX`] outputs. Unused entries are 0.
 pub(crate) type Factors = [u8; PARITY_MAX];
 
-/// The factors of each of the `present` shards for the sums that are the `wanted` ones.
+/// Returns, for each `present` shard, its coefficients in the linear combinations that produce the `targets` shards.
 ///
-/// `present` are as many as the code has data shards, `wanted` at most [`PARITY_MAX`], and each shard is named once.
+/// `present` must contain as many shards as the code has data shards, and `targets` at most [`PARITY_MAX`]. No shard
+/// may occur twice.
 pub(crate) fn factors(code: Code, present: &[usize], wanted: &[usize]) -> Vec<Factors> {
-    // A row has a shard's factors for all shards that there are. At first rows are the data shards'. Each turn makes one the row of a
-    // present shard, which is 1 for itself and 0 for the others present. (Gauss and Jordan's elimination.)
+    // Gauss-Jordan elimination. Each row holds one shard's coefficients for all shards, and the rows start as those of
+    // the data shards. Each step turns one row into the row of a present shard, which has the coefficient 1 for that
+    // shard and 0 for the other present shards.
     let mut rows: Vec<[u8; SHARDS_MAX]> =
         (0..code.data()).map(|data| from_fn(|shard| factor(code, data, shard))).collect();
     for (turn, shard) in present.iter().copied().enumerate() {
         let pivot = (turn..rows.len()).find(|row| rows[*row][shard] != 0);
-        rows.swap(turn, pivot.expect("no shard is a sum of fewer than `k` others"));
+        rows.swap(turn, pivot.expect("any `k` shards are linearly independent"));
         let by = invert(rows[turn][shard]);
         let row = rows[turn].map(|factor| multiply(factor, by));
         for other in rows.iter_mut().filter(|other| other[shard] != 0) {
@@ -48,7 +51,7 @@ pub(crate) fn factors(code: Code, present: &[usize], wanted: &[usize]) -> Vec<Fa
     rows.iter().map(|row| from_fn(|sum| wanted.get(sum).map_or(0, |shard| row[*shard]))).collect()
 }
 
-/// By what the code multiplies a data shard for any shard.
+/// Returns the coefficient of data shard `data` in `shard`, which is an entry of the generator matrix.
 fn factor(code: Code, data: usize, shard: usize) -> u8 {
     if shard < code.data() {
         return u8::from(shard == data);

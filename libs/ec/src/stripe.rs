@@ -1,30 +1,32 @@
-//! Parity of a stripe whose data is not held.
+//! Computes the parity of a stripe incrementally, without buffering its data.
 //!
-//! A key's bytes fill the cells of a stripe one after the other, and a writer sends them off as they come. Only parity must wait for the last
-//! of them. So this keeps parity alone, and adds each piece of data to it. That goes over all parity once for each cell and takes two to four
-//! times the CPU of [`Codec::encode`]: who has the whole stripe in memory anyway encodes that.
+//! A key's bytes fill the cells of a stripe in order, and a writer sends them as they arrive. Only the parity has to
+//! wait for the end of the stripe, so [`Stripe`] keeps only the parity and adds each chunk of data to it. This makes
+//! one pass over the parity per data cell, and uses two to four times the CPU of [`Codec::encode`]. A caller that
+//! already has the whole stripe in memory should use that function instead.
 //!
-//! It takes bytes in their order, not shards by index. A shard added twice would take itself out again, and one added to memory that is not
-//! zero would spoil the parity, and nobody would see either before a disk is lost. With bytes there is no such call to make.
+//! The API accepts a sequence of bytes, not shards by index, to rule out two mistakes. A shard that is added twice
+//! would cancel out, and a shard that is added to nonzero memory would corrupt the parity. Neither would be noticed
+//! until a disk is lost.
 
 use ozone_common::buffers::{Buffer, PAYLOADS};
 use ozone_common::{Error, Result};
 
 use crate::{Codec, Scheme};
 
-/// The parity of what was written of a stripe so far.
+/// The running parity of a stripe that is being written.
 pub struct Stripe {
     codec: Codec,
     cell_size: usize,
-    /// Bytes so far.
+    /// Number of data bytes written so far.
     written: usize,
-    /// The parity cells, as if zeros followed what was written. Only as far as the first data cell is written do they mean anything; the
-    /// others never reach further, for each begins when the one before is full.
+    /// The parity cells, computed as if zeros followed the written data. They are valid only up to the written length
+    /// of the first data cell. No other data cell is longer, because each starts only when the previous one is full.
     parity: Vec<Buffer>,
 }
 
 impl Stripe {
-    /// One that begins.
+    /// Creates an empty stripe.
     pub fn new(scheme: Scheme) -> Self {
         Self::with_cells(Codec::new(scheme.code()), scheme.cell_size())
     }
@@ -38,14 +40,17 @@ impl Stripe {
         self.parity.resize_with(self.codec.code().parity(), || PAYLOADS.take(self.cell_size));
     }
 
-    /// Takes the next bytes of the stripe, as many as there are: part of a cell, or several.
+    /// Adds the next bytes of the stripe. They may cover part of a cell or several cells.
     ///
     /// # Errors
-    /// `InvalidArgument` where they are more than the stripe has room for. Then none was taken.
+    /// `InvalidArgument` if the bytes exceed the remaining space in the stripe. No bytes are added in that case.
     pub fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
         let room = self.cell_size * self.codec.code().data() - self.written;
         if bytes.len() > room {
-            return Err(Error::invalid(format!("a stripe with room for {room} bytes was given {}", bytes.len())));
+            return Err(Error::invalid(format!(
+                "cannot write {} bytes to a stripe with {room} bytes left",
+                bytes.len()
+            )));
         }
         self.allocate();
         while !bytes.is_empty() {
@@ -60,14 +65,15 @@ impl Stripe {
         Ok(())
     }
 
-    /// The parity cells. As in Ozone, they are as long as the first data cell, and shorter data cells count as if zeros followed: so they must
-    /// be given to [`Codec::reconstruct`] too.
+    /// Returns the parity cells. As in Ozone, they are as long as the first data cell, and shorter data cells count as
+    /// padded with zeros. Callers must pass the same padding to [`Codec::reconstruct`].
     pub fn finish(mut self) -> Vec<Buffer> {
         self.allocate();
         if self.written >= self.cell_size {
             return self.parity;
         }
-        // A copy of payload, but only a key's last stripe is so short, and the larger buffers are free again.
+        // This copies the parity, but only the last stripe of a key is this short, and the copy frees the larger
+        // buffers.
         let cut = |parity: Buffer| {
             let mut short = PAYLOADS.take(self.written);
             short.copy_from_slice(&parity[..self.written]);
@@ -117,7 +123,7 @@ mod tests {
         }
     }
 
-    /// Small cells get new memory, which is zero; those of real size get what others used before.
+    /// Small cells get fresh, zeroed memory, so this test uses full-size cells, which reuse pooled buffers.
     #[test]
     fn memory_that_was_used_before_changes_nothing() {
         let scheme: Scheme = "rs-3-2-512k".parse().unwrap();
@@ -128,7 +134,7 @@ mod tests {
             let mut stripe = Stripe::new(scheme);
             stripe.write(&cell.repeat(3)).unwrap();
             let error = stripe.write(&[7]).unwrap_err();
-            assert_eq!(error.to_string(), "INVALID_ARGUMENT: a stripe with room for 0 bytes was given 1");
+            assert_eq!(error.to_string(), "INVALID_ARGUMENT: cannot write 1 bytes to a stripe with 0 bytes left");
             assert!(stripe.finish().iter().zip(&expected).all(|(parity, expected)| **parity == expected[..]));
         }
     }

@@ -1,6 +1,8 @@
-//! What a decision costs: `cargo bench -p ozone-iam`. Twenty statements with a condition each, of which the last applies; CPU of the thread, the median of runs.
+//! Measures the median time of one authorization decision. Run it with `cargo bench -p ozone-iam`.
+//!
+//! The largest case has twenty statements with one condition each, of which only the last applies.
 
-#![allow(missing_docs, reason = "a program")]
+#![allow(missing_docs, reason = "a benchmark has no public API")]
 
 use std::borrow::Cow;
 use std::hint::black_box;
@@ -37,7 +39,7 @@ fn main() {
         };
         let statements: Vec<String> = (0..count).map(statement).collect();
         let text = format!(r#"{{"Version": "2012-10-17", "Statement": [{}]}}"#, statements.join(","));
-        let policy = (count > 0).then(|| Policy::of_bucket(&text, "bucket").expect("a policy"));
+        let policy = (count > 0).then(|| Policy::of_bucket(&text, "bucket").expect("the policy should be valid"));
         let bucket = Bucket {
             owner: "carol",
             policy: policy.as_ref(),

@@ -2,29 +2,29 @@
 
 use crate::action::Action;
 
-/// LIMIT: grants of a list (S3).
+/// LIMIT: Maximum number of grants in an ACL, as in S3.
 pub const GRANTS_MAX: usize = 100;
 
-/// What a grant gives.
+/// A permission that an ACL can grant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Permission {
-    /// Of a bucket: list it. Of an object: read it.
+    /// Allows listing a bucket or reading an object.
     Read,
-    /// Of a bucket: make, replace and delete objects. Of an object it means nothing.
+    /// Allows creating, overwriting and deleting objects in a bucket. Has no effect on an object.
     Write,
-    /// Read the list.
+    /// Allows reading the ACL.
     ReadAcp,
-    /// Change the list.
+    /// Allows changing the ACL.
     WriteAcp,
-    /// All of these.
+    /// Includes all other permissions.
     FullControl,
 }
 
 impl Permission {
-    /// Every permission, in the order in which headers give them.
+    /// All permissions, in the order of the `x-amz-grant-*` headers.
     pub const ALL: [Self; 5] = [Self::Read, Self::Write, Self::ReadAcp, Self::WriteAcp, Self::FullControl];
 
-    /// As documents name it.
+    /// Returns the permission's name in ACL documents.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Read => "READ",
@@ -35,27 +35,27 @@ impl Permission {
         }
     }
 
-    /// The permission of a name.
+    /// Parses a permission name.
     pub fn parse(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|permission| permission.name() == name)
     }
 }
 
-/// Whom a grant is for.
+/// The user or group that receives a grant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Grantee {
-    /// One user.
+    /// A single user.
     User(String),
-    /// Everybody, also who does not say who they are.
+    /// All requesters, including anonymous ones.
     AllUsers,
-    /// Everybody who does.
+    /// All authenticated users.
     AuthenticatedUsers,
     /// The service that delivers access logs.
     LogDelivery,
 }
 
 impl Grantee {
-    /// The URI of a group; `None` of a user.
+    /// Returns the URI of a group, or `None` for a user.
     pub const fn uri(&self) -> Option<&'static str> {
         match self {
             Self::User(_) => None,
@@ -65,7 +65,7 @@ impl Grantee {
         }
     }
 
-    /// The group of a URI.
+    /// Returns the group that `uri` identifies.
     pub fn group(uri: &str) -> Option<Self> {
         [Self::AllUsers, Self::AuthenticatedUsers, Self::LogDelivery].into_iter().find(|group| group.uri() == Some(uri))
     }
@@ -75,43 +75,43 @@ impl Grantee {
     }
 }
 
-/// An entry of a list.
+/// An entry of an ACL.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Grant {
-    /// For whom.
+    /// The recipient of the permission.
     pub grantee: Grantee,
-    /// What.
+    /// The granted permission.
     pub permission: Permission,
 }
 
-/// A list. Owners need no entry: what is theirs is theirs whatever it says.
+/// An access control list. The owner of a resource has access to it regardless of the ACL.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Acl {
-    /// As it was given.
+    /// The grants, in the order in which they were set.
     pub grants: Vec<Grant>,
 }
 
-/// Lists that have a name.
+/// A predefined ACL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Canned {
-    /// The owner alone.
+    /// Only the owner has access.
     Private,
-    /// Everybody reads.
+    /// All requesters may read.
     PublicRead,
-    /// Everybody reads and writes.
+    /// All requesters may read and write.
     PublicReadWrite,
-    /// Every user reads.
+    /// All authenticated users may read.
     AuthenticatedRead,
-    /// The bucket's owner reads the object.
+    /// The bucket owner may read the object.
     BucketOwnerRead,
-    /// The bucket's owner has it too.
+    /// The bucket owner also has full control of the object.
     BucketOwnerFullControl,
-    /// Access logs may be written to the bucket.
+    /// The log delivery service may write access logs to the bucket.
     LogDeliveryWrite,
 }
 
 impl Canned {
-    /// The list of a name.
+    /// Parses the name of a canned ACL.
     pub fn parse(name: &str) -> Option<Self> {
         Some(match name {
             "private" => Self::Private,
@@ -125,7 +125,7 @@ impl Canned {
         })
     }
 
-    /// Written out: for what `owner` has, in a bucket of `bucket_owner`.
+    /// Expands the canned ACL into grants, for a resource of `owner` in a bucket of `bucket_owner`.
     pub fn of(self, owner: &str, bucket_owner: &str) -> Acl {
         let grant = |grantee, permission| Grant { grantee, permission };
         let to = |user: &str, permission| grant(Grantee::User(user.to_owned()), permission);
@@ -151,17 +151,18 @@ impl Canned {
 }
 
 impl Acl {
-    /// Whether it gives anything to everybody, or to every user.
+    /// Returns whether the ACL grants any permission to all requesters or to all authenticated users.
     pub fn is_public(&self) -> bool {
         self.grants.iter().any(|grant| grant.grantee.is_public())
     }
 
-    /// Whether it gives nothing to anybody but `owner`.
+    /// Returns whether the ACL grants permissions only to `owner`.
     pub fn is_private(&self, owner: &str) -> bool {
         self.grants.iter().all(|grant| matches!(&grant.grantee, Grantee::User(user) if user == owner))
     }
 
-    /// Whether `user`, or nobody known where that is empty, has a permission. Entries for everybody count only with `public`, and those that name a user are for accounts.
+    /// Returns whether the ACL grants `permission` to `user`, which is empty for an anonymous requester. Grants to
+    /// public groups count only if `allow_public` is set, and grants to a named user only if `is_account` is set.
     pub(crate) fn gives(&self, user: &str, is_account: bool, permission: Permission, public: bool) -> bool {
         self.grants.iter().any(|grant| {
             let is_meant = match &grant.grantee {
@@ -175,7 +176,8 @@ impl Acl {
     }
 }
 
-/// Whose list gives an action, and with which permission (S3 User Guide, "Mapping of ACL permissions and access policy permissions").
+/// The ACL and permission that an action requires (S3 User Guide, "Mapping of ACL permissions and access policy
+/// permissions").
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Needed {
     OfBucket(Permission),
@@ -213,7 +215,7 @@ mod tests {
         ] {
             let acl = Canned::parse(name).unwrap().of("bob", "alice");
             assert_eq!((acl.is_public(), acl.is_private("bob")), (public, private), "{name}");
-            assert!(acl.gives("bob", true, Permission::WriteAcp, false), "{name}: the owner has it");
+            assert!(acl.gives("bob", true, Permission::WriteAcp, false), "{name}: the owner should have full control");
         }
         assert_eq!(Canned::parse("public"), None);
         assert_eq!(Canned::BucketOwnerRead.of("alice", "alice").grants.len(), 1);

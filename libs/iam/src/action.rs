@@ -1,4 +1,5 @@
-//! What can be done, as policies name it (Service Authorization Reference, "Actions, resources, and condition keys for Amazon S3").
+//! The S3 actions that policies refer to (Service Authorization Reference, "Actions, resources, and condition keys for
+//! Amazon S3").
 
 use std::fmt;
 
@@ -6,16 +7,16 @@ use crate::glob::{self, Case};
 
 macro_rules! actions {
     ($($name:ident)*) => {
-        /// An action on buckets and objects.
+        /// An S3 action on a bucket or an object.
         #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
         #[repr(u8)]
         pub enum Action {
             $(#[doc = concat!("`s3:", stringify!($name), "`.")] $name,)*
         }
         impl Action {
-            /// Every one of them, in order of its number.
+            /// All actions, in the order of their discriminants.
             pub const ALL: &'static [Action] = &[$(Self::$name),*];
-            /// Without the prefix `s3:`.
+            /// Returns the action's name without the `s3:` prefix.
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$name => stringify!($name),)* }
             }
@@ -45,7 +46,8 @@ actions! {
     ReplicateObject ReplicateDelete ReplicateTags GetObjectVersionForReplication ObjectOwnerOverrideToBucketOwner InitiateReplication
 }
 
-/// Actions of S3 that no request to this server asks for, so that a policy may name them. What stands in neither list is taken for a slip of the pen.
+/// S3 actions that a policy may name although no request to this server uses them. A name that is neither in this list
+/// nor an [`Action`] is rejected as a typo.
 const ELSEWHERE: &[&str] = &[
     "AssociateAccessGrantsIdentityCenter",
     "CreateAccessGrant",
@@ -154,13 +156,14 @@ impl Actions {
         Self(!self.0)
     }
 
-    /// Adds what a pattern such as `s3:Get*` names; upper and lower case are the same. Answers whether that is anything that S3 has, or of another service.
+    /// Adds the actions that match a case-insensitive pattern such as `s3:Get*`. Returns whether the pattern is valid,
+    /// which means that it matches an S3 action or belongs to another service.
     pub fn add(&mut self, pattern: &str) -> bool {
         let names = match pattern.split_once(':') {
             None if pattern == "*" => "*",
             None => return false,
             Some((service, names)) if service.eq_ignore_ascii_case("s3") => names,
-            // An identity's policy also speaks of other services.
+            // An identity policy may also name actions of other services.
             Some((service, _)) => {
                 return !service.is_empty() && service.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
             }

@@ -1,7 +1,8 @@
-//! Conditions of statements (IAM User Guide, "Condition operators", "Multivalued context keys").
+//! The conditions of policy statements (IAM User Guide, "Condition operators" and "Multivalued context keys").
 //!
-//! Keys and what a request says have names of their own, never a common map with its headers: no header can pass for where a request came from. A key that this
-//! server cannot tell is refused when the policy is set, since a condition that is passed over would open what it guards.
+//! Condition keys are typed and never share a map with the request's headers, so a header cannot spoof a value such as
+//! the source address. A policy with a key that this server cannot evaluate is rejected when it is set, because
+//! ignoring a condition would grant the access that the condition restricts.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -11,30 +12,30 @@ use ozone_common::time::Utc;
 use crate::glob::{Case, Pattern, Syntax};
 use crate::policy::Malformed;
 
-/// What conditions and variables ask of a request.
+/// A property of a request that conditions and policy variables can refer to.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Key {
-    /// `aws:SourceIp`: the address that the connection came from.
+    /// `aws:SourceIp`: the remote address of the connection.
     SourceIp,
-    /// `aws:SecureTransport`: `true` over TLS.
+    /// `aws:SecureTransport`: `true` if the connection uses TLS.
     SecureTransport,
-    /// `s3:TlsVersion`: such as `1.3`.
+    /// `s3:TlsVersion`: the TLS version, such as `1.3`.
     TlsVersion,
-    /// `aws:CurrentTime`, `aws:EpochTime`: seconds since 1970.
+    /// `aws:CurrentTime` and `aws:EpochTime`: the time in seconds since the Unix epoch.
     Time,
     /// `aws:UserAgent`.
     UserAgent,
     /// `aws:Referer`.
     Referer,
-    /// `aws:username`, `aws:userid`, `aws:PrincipalAccount`: a user's name is all of them.
+    /// `aws:username`, `aws:userid` and `aws:PrincipalAccount`: the user's name.
     UserName,
     /// `aws:PrincipalArn`.
     PrincipalArn,
     /// `aws:PrincipalType`: `Account` or `Anonymous`.
     PrincipalType,
-    /// `aws:ResourceAccount`, `s3:ResourceAccount`: the bucket's owner.
+    /// `aws:ResourceAccount` and `s3:ResourceAccount`: the bucket owner.
     ResourceAccount,
-    /// `s3:prefix`; of a look-up of an object that is not there, its key.
+    /// `s3:prefix`: the prefix of a listing. In a lookup of an object that does not exist, this is the object's key.
     Prefix,
     /// `s3:delimiter`.
     Delimiter,
@@ -46,25 +47,25 @@ pub enum Key {
     AuthType,
     /// `s3:signatureversion`: `AWS4-HMAC-SHA256` or `AWS`.
     SignatureVersion,
-    /// `s3:signatureAge`: milliseconds.
+    /// `s3:signatureAge`: the age of the signature in milliseconds.
     SignatureAge,
     /// `s3:locationconstraint`.
     LocationConstraint,
-    /// `s3:x-amz-…`, `s3:object-lock-…`: what this header of the request says.
+    /// `s3:x-amz-…` and `s3:object-lock-…`: the value of the named request header.
     Header(&'static str),
-    /// `s3:ExistingObjectTag/NAME`: a tag that the object has.
+    /// `s3:ExistingObjectTag/NAME`: the value of a tag on the existing object.
     ExistingTag(String),
-    /// `s3:RequestObjectTag/NAME`: a tag that the request sets.
+    /// `s3:RequestObjectTag/NAME`: the value of a tag that the request sets.
     RequestTag(String),
-    /// `s3:RequestObjectTagKeys`: the names of all of them.
+    /// `s3:RequestObjectTagKeys`: the names of all tags that the request sets.
     RequestTagNames,
-    /// What requests to this server never have: virtual networks, organisations, second factors, services that call on somebody's behalf.
+    /// A key that no request to this server has, such as those for VPCs, organizations, MFA and calls by AWS services.
     Never(&'static str),
-    /// `aws:ViaAWSService`, `aws:PrincipalIsAWSService`: always `false`.
+    /// `aws:ViaAWSService` and `aws:PrincipalIsAWSService`: always `false`.
     False,
 }
 
-/// Keys that are headers, without `s3:`, and their headers where these are called otherwise.
+/// The condition keys that refer to headers. Each pair is the key without its `s3:` prefix, and the header's name.
 const HEADERS: &[(&str, &str)] = &[
     ("x-amz-acl", "x-amz-acl"),
     ("x-amz-content-sha256", "x-amz-content-sha256"),
@@ -117,10 +118,10 @@ const NEVER: &[&str] = &[
 ];
 
 impl Key {
-    /// Reads a key's name; upper and lower case are the same but in tags.
+    /// Parses the name of a condition key. The name is case-insensitive, except for tag names.
     ///
     /// # Errors
-    /// One that this server cannot tell.
+    /// Fails if this server cannot evaluate the key.
     pub(crate) fn parse(name: &str) -> Result<Self, Malformed> {
         if let Some((key, tag)) = name.split_once('/') {
             match &*key.to_ascii_lowercase() {
@@ -159,18 +160,18 @@ impl Key {
             "s3:locationconstraint" => Self::LocationConstraint,
             "s3:requestobjecttagkeys" => Self::RequestTagNames,
             "aws:viaawsservice" | "aws:principalisawsservice" => Self::False,
-            _ => return Err(Malformed::new(format!("the condition key `{name}` is not known"))),
+            _ => return Err(Malformed::new(format!("unknown condition key `{name}`"))),
         })
     }
 }
 
-/// What a request says. Asked for only where a policy has a condition or variable.
+/// Supplies the values of condition keys for one request. It is queried only if a policy has a condition or a variable.
 pub trait Facts {
-    /// The values of a key; none where the request does not have it.
+    /// Returns the values of a key, or an empty list if the request does not have the key.
     fn values(&self, key: &Key) -> Vec<Cow<'_, str>>;
 }
 
-/// A request of which nothing is known.
+/// A request context in which every key is absent.
 #[derive(Clone, Copy, Debug)]
 pub struct NoFacts;
 
@@ -180,7 +181,7 @@ impl Facts for NoFacts {
     }
 }
 
-/// How numbers and dates compare.
+/// A comparison of numbers or dates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Order {
     Equal,
@@ -191,7 +192,7 @@ enum Order {
 }
 
 impl Order {
-    /// From the end of an operator's name, and whether that says the opposite.
+    /// Parses the suffix of an operator's name. Returns the comparison and whether it is negated.
     fn parse(name: &str) -> Option<(Self, bool)> {
         Some(match name {
             "Equals" => (Self::Equal, false),
@@ -215,7 +216,7 @@ impl Order {
     }
 }
 
-/// A block of addresses.
+/// An IP address range in CIDR notation.
 #[derive(Clone, Copy, PartialEq, Debug)]
 struct Net {
     address: IpAddr,
@@ -246,7 +247,8 @@ impl Net {
         most == width && (own ^ other).checked_shr(most - self.length).unwrap_or(0) == 0
     }
 
-    /// Whether it is a part of the world, as S3 sees that (S3 User Guide, "The meaning of public").
+    /// Returns whether the range is narrow enough for S3 to consider it non-public (S3 User Guide, "The meaning of
+    /// public").
     fn is_narrow(self) -> bool {
         self.length >= if bits(self.address).1 == 32 { 8 } else { 32 }
     }
@@ -261,7 +263,7 @@ enum Test {
     Address(Vec<Net>),
 }
 
-/// Which of a request's values have to pass.
+/// Which of a key's values in the request must match.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Which {
     One,
@@ -269,7 +271,7 @@ enum Which {
     Any,
 }
 
-/// One key of one operator.
+/// A condition on one key with one operator.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Condition {
     key: Key,
@@ -278,7 +280,7 @@ pub(crate) struct Condition {
 
 #[derive(Clone, PartialEq, Debug)]
 enum What {
-    /// `Null`: whether it must be absent.
+    /// The `Null` operator. `true` requires the key to be absent, and `false` requires it to be present.
     Absent(Vec<bool>),
     Test {
         test: Test,
@@ -300,7 +302,8 @@ fn number(text: &str) -> Option<f64> {
     text.trim().parse().ok().filter(|number: &f64| number.is_finite())
 }
 
-/// Seconds since 1970, from those or from a date as `2026-01-31`, `2026-01-31T23:59:59Z`.
+/// Parses a time into seconds since the Unix epoch. Accepts a number of seconds, or a date such as `2026-01-31` or
+/// `2026-01-31T23:59:59Z`.
 pub(crate) fn date(text: &str) -> Option<f64> {
     if let Some(seconds) = number(text) {
         return Some(seconds);
@@ -317,9 +320,9 @@ pub(crate) fn date(text: &str) -> Option<f64> {
 }
 
 impl Test {
-    /// The test that an operator's name stands for, and whether it says the opposite.
+    /// Parses an operator and its values. Returns the matcher and whether the operator is negated.
     fn parse(operator: &str, values: &[String], variables: bool) -> Result<(Self, bool), Malformed> {
-        let bad = |value: &String| Malformed::new(format!("`{value}` is no value for the operator `{operator}`"));
+        let bad = |value: &String| Malformed::new(format!("invalid value `{value}` for operator `{operator}`"));
         let each = |read: fn(&str) -> Option<f64>| {
             values.iter().map(|value| read(value).ok_or_else(|| bad(value))).collect::<Result<Vec<f64>, _>>()
         };
@@ -351,10 +354,11 @@ impl Test {
         if let Some((order, negated)) = operator.strip_prefix("Date").and_then(Order::parse) {
             return Ok((Self::Date(order, each(date)?), negated));
         }
-        Err(Malformed::new(format!("the condition operator `{operator}` is not known")))
+        Err(Malformed::new(format!("unknown condition operator `{operator}`")))
     }
 
-    /// Whether a value is one of those wanted. What is no number, date or address is none of them.
+    /// Returns whether `value` matches any of the condition's values. A value that cannot be parsed as the expected
+    /// number, date or address does not match.
     fn finds(&self, value: &str, facts: &dyn Facts) -> bool {
         let compares = |order: Order, value: Option<f64>, wanted: &[f64]| {
             value.is_some_and(|value| wanted.iter().any(|wanted| order.holds(value, *wanted)))
@@ -370,23 +374,23 @@ impl Test {
 }
 
 impl Condition {
-    /// A condition; `variables` where the policy's version has them.
+    /// Parses a condition. `allow_variables` is set if the policy's version supports variables.
     ///
     /// # Errors
-    /// Operators, keys and values that are none.
+    /// Fails if the operator, the key or a value is invalid.
     pub fn parse(operator: &str, key: &str, values: &[String], variables: bool) -> Result<Self, Malformed> {
         let key = Key::parse(key)?;
         if values.is_empty() {
-            return Err(Malformed::new(format!("the operator `{operator}` has no value")));
+            return Err(Malformed::new(format!("condition operator `{operator}` requires a value")));
         }
         let (which, name) = match operator.split_once(':') {
             None => (Which::One, operator),
             Some(("ForAllValues", name)) => (Which::All, name),
             Some(("ForAnyValue", name)) => (Which::Any, name),
-            Some(_) => return Err(Malformed::new(format!("the condition operator `{operator}` is not known"))),
+            Some(_) => return Err(Malformed::new(format!("unknown condition operator `{operator}`"))),
         };
         if name == "Null" && which == Which::One {
-            let bad = || Malformed::new("the operator `Null` takes true or false");
+            let bad = || Malformed::new("condition operator `Null` requires true or false");
             let values = values.iter().map(|value| truth(value).ok_or_else(bad));
             return Ok(Self { key, what: What::Absent(values.collect::<Result<_, _>>()?) });
         }
@@ -398,7 +402,7 @@ impl Condition {
         Ok(Self { key, what: What::Test { test, negated, if_exists, which } })
     }
 
-    /// Whether it holds for a request.
+    /// Returns whether the request satisfies the condition.
     pub fn holds(&self, facts: &dyn Facts) -> bool {
         let values = facts.values(&self.key);
         match &self.what {
@@ -408,7 +412,7 @@ impl Condition {
                 let passes = |value: &Cow<'_, str>| test.finds(value, facts) != *negated;
                 match which {
                     Which::Any => values.iter().any(passes),
-                    // Of no values all pass; and what is absent is not equal to anything.
+                    // If the key is absent, `ForAllValues` is vacuously true, and so is a negated operator.
                     Which::All => values.iter().all(passes),
                     Which::One if *negated => values.iter().all(passes),
                     Which::One => values.iter().any(passes),
@@ -417,12 +421,13 @@ impl Condition {
         }
     }
 
-    /// Whether it asks for tags that the object has.
+    /// Returns whether the condition refers to the object's existing tags.
     pub fn is_about_existing_tags(&self) -> bool {
         matches!(self.key, Key::ExistingTag(_))
     }
 
-    /// Whether it leaves only known users, networks or addresses (S3 User Guide, "The meaning of public").
+    /// Returns whether the condition restricts access to specific users, networks or addresses, which makes its
+    /// statement non-public (S3 User Guide, "The meaning of public").
     pub fn is_narrow(&self) -> bool {
         let What::Test { test, negated: false, if_exists: false, which: Which::One | Which::Any } = &self.what else {
             return false;
@@ -486,7 +491,8 @@ mod tests {
         }
     }
 
-    /// What a request does not say is not equal to anything, so that `Deny` with a `Not…` operator applies and `Allow` with the plain one does not.
+    /// An absent key equals no value. A `Deny` with a negated operator therefore applies, and an `Allow` with a plain
+    /// operator does not.
     #[test]
     fn absent_keys() {
         for (operator, value, expected) in [

@@ -1,4 +1,5 @@
-//! The JSON of policies. Strict: an element that is not known, and one that comes twice, are refused, for nobody could say which of them was meant.
+//! The JSON syntax of policy documents. Parsing is strict: unknown and duplicate elements are rejected, because their
+//! intended meaning is ambiguous.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -6,7 +7,7 @@ use std::marker::PhantomData;
 use serde::de::value::{MapAccessDeserializer, StrDeserializer};
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
-/// What a document says, before anybody asked what it means.
+/// A policy document as parsed from JSON, before validation.
 #[derive(serde::Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "PascalCase")]
 pub(crate) struct Document {
@@ -28,7 +29,7 @@ pub(crate) struct Statement {
     pub not_action: Option<Many<String>>,
     pub resource: Option<Many<String>>,
     pub not_resource: Option<Many<String>>,
-    /// Operators, in each keys, to each values.
+    /// Maps each operator to its condition keys, and each key to its values.
     #[serde(default)]
     pub condition: Entries<Entries<Many<Scalar>>>,
 }
@@ -39,19 +40,19 @@ pub(crate) enum Effect {
     Deny,
 }
 
-/// One, or a list.
+/// A single value or a list of values.
 pub(crate) struct Many<T>(pub Vec<T>);
 
-/// An object with names of its own; none comes twice.
+/// A JSON object with arbitrary, unique keys.
 pub(crate) struct Entries<T>(pub Vec<(String, T)>);
 
-/// `*`, or names by kind.
+/// Either `*` or a map from principal types to names.
 pub(crate) enum Principal {
     Everybody,
     Named(Entries<Many<String>>),
 }
 
-/// A text; numbers and truth values are written either way.
+/// A string, number or boolean, converted to a string. Policies may quote numbers and booleans or not.
 pub(crate) struct Scalar(pub String);
 
 impl<T> Default for Entries<T> {
@@ -65,7 +66,7 @@ struct ManyVisitor<T>(PhantomData<T>);
 impl<'de, T: Deserialize<'de>> Visitor<'de> for ManyVisitor<T> {
     type Value = Many<T>;
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("one value or a list")
+        f.write_str("a single value or a list")
     }
     fn visit_str<E: Error>(self, text: &str) -> Result<Many<T>, E> {
         T::deserialize(StrDeserializer::new(text)).map(|one| Many(vec![one]))
@@ -111,7 +112,7 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for EntriesVisitor<T> {
         let mut entries: Vec<(String, T)> = Vec::new();
         while let Some((name, value)) = map.next_entry::<String, T>()? {
             if entries.iter().any(|(other, _)| *other == name) {
-                return Err(A::Error::custom(format!("`{name}` comes twice")));
+                return Err(A::Error::custom(format!("duplicate key `{name}`")));
             }
             entries.push((name, value));
         }
@@ -133,7 +134,7 @@ impl<'de> Visitor<'de> for PrincipalVisitor {
         f.write_str("`*` or an object")
     }
     fn visit_str<E: Error>(self, text: &str) -> Result<Principal, E> {
-        if text == "*" { Ok(Principal::Everybody) } else { Err(E::custom("a principal is `*` or an object")) }
+        if text == "*" { Ok(Principal::Everybody) } else { Err(E::custom("a principal must be `*` or an object")) }
     }
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Principal, A::Error> {
         Entries::deserialize(MapAccessDeserializer::new(map)).map(Principal::Named)
@@ -151,7 +152,7 @@ struct ScalarVisitor;
 impl Visitor<'_> for ScalarVisitor {
     type Value = Scalar;
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a text, a number or a truth value")
+        f.write_str("a string, a number or a boolean")
     }
     fn visit_str<E: Error>(self, text: &str) -> Result<Scalar, E> {
         Ok(Scalar(text.to_owned()))

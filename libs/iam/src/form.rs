@@ -1,4 +1,5 @@
-//! Policies of browser forms: what the fields of a POST may say (S3 API Reference, "Creating a POST Policy").
+//! POST policies, which restrict the fields of a browser-based upload form (S3 API Reference, "Creating a POST
+//! Policy").
 
 use serde::Deserialize;
 
@@ -28,16 +29,17 @@ struct Rule {
     is_prefix: bool,
 }
 
-/// What a form may say, until when, and how long its file may be.
+/// A POST policy: the allowed form fields, an expiration time and the allowed size of the file.
 #[derive(Clone, PartialEq, Debug)]
 pub struct FormPolicy {
     expires: f64,
     rules: Vec<Rule>,
-    /// Fewest and most bytes of the file.
+    /// The minimum and maximum size of the file in bytes.
     pub length: Option<(u64, u64)>,
 }
 
-/// Fields that need no condition: they are what the condition is checked with, or can only make the server refuse more.
+/// Returns whether a field needs no condition in the policy. Such fields either serve to verify the policy, or can only
+/// cause the server to reject more uploads.
 fn is_free(field: &str) -> bool {
     matches!(field, "policy" | "signature" | "awsaccesskeyid" | "x-amz-signature" | "file")
         || field.starts_with("x-ignore-")
@@ -45,23 +47,24 @@ fn is_free(field: &str) -> bool {
 }
 
 impl FormPolicy {
-    /// Reads a policy.
+    /// Parses a POST policy.
     ///
     /// # Errors
-    /// A document that is none.
+    /// Fails if the document is too long or is not a valid POST policy.
     pub fn parse(text: &str) -> Result<Self, Malformed> {
         if text.len() > POLICY_LENGTH_MAX {
-            return Err(Malformed::new("the policy is too long"));
+            return Err(Malformed::new("the POST policy exceeds the maximum length"));
         }
         let document: Document =
-            serde_json::from_str(text).map_err(|error| Malformed::new(format!("no policy of a form: {error}")))?;
+            serde_json::from_str(text).map_err(|error| Malformed::new(format!("invalid POST policy: {error}")))?;
         let expires = condition::date(&document.expiration).filter(|_| document.expiration.contains('T'));
-        let expires = expires.ok_or_else(|| Malformed::new("the expiration is no date as 2026-01-31T12:00:00.000Z"))?;
+        let expires =
+            expires.ok_or_else(|| Malformed::new("the expiration must be a time such as 2026-01-31T12:00:00.000Z"))?;
         let (mut rules, mut length) = (Vec::new(), None);
         for condition in document.conditions {
             match condition {
                 Condition::Equals(fields) if fields.0.is_empty() => {
-                    return Err(Malformed::new("a condition without a field"));
+                    return Err(Malformed::new("a condition must name a field"));
                 }
                 Condition::Equals(fields) => rules.extend(fields.0.into_iter().map(|(field, value)| Rule {
                     field: field.to_lowercase(),
@@ -69,7 +72,7 @@ impl FormPolicy {
                     is_prefix: false,
                 })),
                 Condition::Range(name, least, most) if name.eq_ignore_ascii_case("content-length-range") => {
-                    // Of several, the narrowest holds.
+                    // If there are several ranges, their intersection applies.
                     let (before_least, before_most) = length.unwrap_or((0, u64::MAX));
                     length = Some((least.max(before_least), most.min(before_most)));
                 }
@@ -77,23 +80,25 @@ impl FormPolicy {
                     let is_prefix = match operator.to_lowercase().as_str() {
                         "eq" => false,
                         "starts-with" => true,
-                        _ => return Err(Malformed::new(format!("the operator `{operator}` is not known"))),
+                        _ => return Err(Malformed::new(format!("unknown condition operator `{operator}`"))),
                     };
-                    let field = field.strip_prefix('$').ok_or_else(|| Malformed::new("a field is named with `$`"))?;
+                    let field =
+                        field.strip_prefix('$').ok_or_else(|| Malformed::new("a field name must start with `$`"))?;
                     rules.push(Rule { field: field.to_lowercase(), value, is_prefix });
                 }
                 Condition::Range(name, ..) => {
-                    return Err(Malformed::new(format!("the condition `{name}` takes no numbers")));
+                    return Err(Malformed::new(format!("the condition `{name}` does not accept a numeric range")));
                 }
             }
         }
         Ok(Self { expires, rules, length })
     }
 
-    /// Holds a form's fields, by their names in lower case, against it: every condition must be true, and every field have one.
+    /// Checks a form's fields, whose names must be lowercase, against the policy. Every condition must be satisfied,
+    /// and every field must have a condition.
     ///
     /// # Errors
-    /// What is not as the policy says.
+    /// Returns a message that describes the violation.
     pub fn check(&self, fields: &[(String, String)], now_ms: u64) -> Result<(), String> {
         if now_ms as f64 / 1000.0 > self.expires {
             return Err("policy expired".to_owned());
@@ -102,7 +107,7 @@ impl FormPolicy {
             let said = fields.iter().find(|(name, _)| name == field).map_or("", |(_, said)| said);
             let holds = if *is_prefix { said.starts_with(value.as_str()) } else { said == value };
             let is_there = fields.iter().any(|(name, _)| name == field);
-            // `starts-with ""` lets a field be whatever it is, and also be left out.
+            // `starts-with ""` allows any value, and also allows the field to be omitted.
             if !holds || !is_there && !value.is_empty() {
                 let operator = if *is_prefix { "starts-with" } else { "eq" };
                 return Err(format!("policy condition failed: [\"{operator}\", \"${field}\", \"{value}\"]"));
@@ -141,7 +146,7 @@ mod tests {
         let with = |more: &[(&str, &str)]| fields(&[&good[..], more].concat());
         let free = [("policy", "p"), ("x-amz-signature", "s"), ("x-ignore-this", "x"), ("x-amz-checksum-crc32", "c")];
         assert_eq!(policy.check(&with(&free), NOW_MS), Ok(()));
-        assert_eq!(policy.check(&fields(&good[..3]), NOW_MS), Ok(()), "`starts-with` nothing lets a field be left out");
+        assert_eq!(policy.check(&fields(&good[..3]), NOW_MS), Ok(()), "an empty prefix makes a field optional");
         assert_eq!(policy.check(&with(&[]), NOW_MS + 60_000), Ok(()));
         assert!(policy.check(&with(&[]), NOW_MS + 60_001).unwrap_err().contains("expired"));
         for wrong in [

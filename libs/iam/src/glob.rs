@@ -1,13 +1,14 @@
-//! Texts of policies that stand for others: `*` for any run of bytes, also none and also over `/`, `?` for one byte, and `${aws:username}` for what a request says
-//! (IAM User Guide, "Policy variables").
+//! Patterns in policies. `*` matches any sequence of bytes, which may be empty or contain `/`, and `?` matches one
+//! byte. A variable such as `${aws:username}` is replaced by a value from the request (IAM User Guide, "Policy
+//! variables").
 
 use crate::condition::{Facts, Key};
 use crate::policy::Malformed;
 
-// LIMIT: bytes of one pattern. Matching takes at most this times the length of what is matched.
+// LIMIT: Maximum length of a pattern in bytes. Matching takes at most this many steps per byte of input.
 const PATTERN_MAX: usize = 2048;
 
-/// A part of a pattern.
+/// A literal byte or a wildcard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Token {
     Byte(u8),
@@ -15,15 +16,16 @@ pub(crate) enum Token {
     Many,
 }
 
-/// A part of a pattern that is only whole with a request.
+/// A part of a pattern that contains variables.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Piece {
     Tokens(Vec<Token>),
-    /// What the request says, else the text at hand. Without either nothing is matched.
+    /// A variable and its optional default. If the request has no value and there is no default, the pattern does not
+    /// match.
     Variable(Key, Option<String>),
 }
 
-/// A pattern, taken apart once: the common forms cost a comparison.
+/// A parsed pattern. The common forms, exact and prefix, need only a byte comparison.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Pattern {
     Exact(Vec<u8>),
@@ -32,23 +34,23 @@ pub(crate) enum Pattern {
     Template(Vec<Piece>),
 }
 
-/// Whether upper and lower case of ASCII are the same.
+/// Whether matching distinguishes ASCII case.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Case {
     Matters,
     Ignored,
 }
 
-/// Which characters of a pattern stand for others.
+/// The special syntax that is enabled in a pattern.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Syntax {
-    /// `*` and `?`.
+    /// Whether `*` and `?` are wildcards.
     pub wildcards: bool,
-    /// `${…}`.
+    /// Whether `${…}` is a variable.
     pub variables: bool,
 }
 
-/// Whether `text` is what `pattern` stands for, without variables.
+/// Returns whether `text` matches `pattern`, which may contain wildcards but no variables.
 pub(crate) fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     run(&tokens(pattern, true), text, case)
 }
@@ -62,7 +64,8 @@ fn tokens(pattern: &[u8], wildcards: bool) -> Vec<Token> {
     pattern.iter().map(token).collect()
 }
 
-/// Goes back to the last `*` only: what an earlier one could take instead, that one can take as well.
+/// Matches `text` against tokens. Backtracking to the latest `*` is enough, because that `*` can consume any bytes that
+/// an earlier one could.
 fn run(pattern: &[Token], text: &[u8], case: Case) -> bool {
     let same = |a: u8, b: u8| a == b || case == Case::Ignored && a.eq_ignore_ascii_case(&b);
     let (mut at, mut next) = (0, 0);
@@ -86,13 +89,16 @@ fn run(pattern: &[Token], text: &[u8], case: Case) -> bool {
 }
 
 impl Pattern {
-    /// Takes a pattern apart.
+    /// Parses a pattern.
     ///
     /// # Errors
-    /// One that is too long, or has a variable that there is not.
+    /// Fails if the pattern is too long or contains an invalid variable.
     pub fn parse(text: &str, syntax: Syntax) -> Result<Self, Malformed> {
         if text.len() > PATTERN_MAX {
-            return Err(Malformed::new(format!("a text of {} bytes; {PATTERN_MAX} are the most", text.len())));
+            return Err(Malformed::new(format!(
+                "a pattern of {} bytes exceeds the maximum of {PATTERN_MAX}",
+                text.len()
+            )));
         }
         if syntax.variables && text.contains("${") {
             return pieces(text, syntax.wildcards).map(Self::Template);
@@ -106,7 +112,7 @@ impl Pattern {
         })
     }
 
-    /// Whether a text is meant.
+    /// Returns whether `text` matches the pattern.
     pub fn matches(&self, text: &[u8], case: Case, facts: &dyn Facts) -> bool {
         let same = |a: &[u8], b: &[u8]| a == b || case == Case::Ignored && a.eq_ignore_ascii_case(b);
         match self {
@@ -117,7 +123,7 @@ impl Pattern {
         }
     }
 
-    /// Whether it names one text only, whoever asks.
+    /// Returns whether the pattern has no wildcards or variables, and so matches a single fixed string.
     pub fn is_fixed(&self) -> bool {
         matches!(self, Self::Exact(_))
     }
@@ -129,7 +135,7 @@ fn fill(pieces: &[Piece], facts: &dyn Facts) -> Option<Vec<Token>> {
         match piece {
             Piece::Tokens(tokens) => whole.extend_from_slice(tokens),
             Piece::Variable(key, default) => match (&facts.values(key)[..], default) {
-                // What a request says stands for itself: no `*` in a user's name opens anything.
+                // Values from the request are literals, so a `*` in a user name cannot widen access.
                 ([value], _) => whole.extend(tokens(value.as_bytes(), false)),
                 ([], Some(default)) => whole.extend(tokens(default.as_bytes(), false)),
                 _ => return None,
@@ -140,7 +146,7 @@ fn fill(pieces: &[Piece], facts: &dyn Facts) -> Option<Vec<Token>> {
 }
 
 fn pieces(text: &str, wildcards: bool) -> Result<Vec<Piece>, Malformed> {
-    let malformed = || Malformed::new(format!("`{text}` has a variable that is not closed or empty"));
+    let malformed = || Malformed::new(format!("`{text}` contains an unclosed or malformed variable"));
     let mut pieces = Vec::new();
     let mut rest = text;
     while let Some((before, behind)) = rest.split_once("${") {
@@ -175,7 +181,7 @@ mod tests {
 
     const ALL: Syntax = Syntax { wildcards: true, variables: true };
 
-    /// The definition, word by word.
+    /// A naive recursive matcher that serves as the reference.
     fn slowly(pattern: &[u8], text: &[u8]) -> bool {
         match (pattern.split_first(), text.split_first()) {
             (None, None) => true,
@@ -200,7 +206,7 @@ mod tests {
         };
         assert!(check("home/${aws:username}/*", "home/bob/x", "bob"));
         assert!(!check("home/${aws:username}/*", "home/alice/x", "bob"));
-        assert!(!check("home/${aws:username}/x", "home/alice/x", "*"), "a name opens nothing");
+        assert!(!check("home/${aws:username}/x", "home/alice/x", "*"), "a user name must not act as a wildcard");
         assert!(check("${*}${?}${$}{", "*?${", "bob") && !check("${*}", "x", "bob"));
         assert!(check("${aws:Referer, 'x'}y", "xy", "bob") && !check("${aws:Referer}y", "y", "bob"));
         for bad in ["${", "${aws:username", "${}", "${nothing}", "${aws:userid, x}"] {

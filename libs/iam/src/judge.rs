@@ -1,56 +1,59 @@
-//! The decision. One function, for every request and every kind of rule.
+//! The authorization decision. One function evaluates every request against all kinds of rules, in this order:
 //!
 //! ```text
-//!   a Deny anywhere, or what the session's policy leaves out ──────────────────▶ no
-//!   policies of the user, the owner, a policy of the bucket, an ACL: any of them ─▶ yes
-//!   else ─────────────────────────────────────────────────────────────────────▶ no
+//!   an explicit Deny, or a session policy without an Allow ───────────────────▶ denied
+//!   an Allow from an identity policy, ownership, the bucket policy or an ACL ─▶ allowed
+//!   otherwise ────────────────────────────────────────────────────────────────▶ denied
 //! ```
-//! Who has policies is to IAM a user of an account, who may do what these say; who has none is an account, and may do everything with what is theirs.
+//! A user with identity policies is treated like an IAM user, whose permissions come from those policies. A user
+//! without any is treated like an AWS account, which has full access to its own resources.
 
 use crate::acl::{Acl, Needed, Permission, needed};
 use crate::action::Action;
 use crate::condition::Facts;
 use crate::policy::{Policy, Says};
 
-/// Who asks.
+/// The identity that makes a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Who<'a> {
-    /// Their name; empty = they did not say.
+    /// The user's name, or an empty string for an anonymous request.
     pub user: &'a str,
-    /// They may do what owners may, whosever it is.
+    /// Whether the user is an admin, who has the owner's permissions on every resource.
     pub is_admin: bool,
 }
 
-/// What is asked.
+/// A request to authorize.
 #[derive(Clone, Copy)]
 pub struct Question<'a> {
-    /// Who asks.
+    /// The identity that makes the request.
     pub who: Who<'a>,
-    /// To do what.
+    /// The requested action.
     pub action: Action,
-    /// On which bucket, or which object in it: `bucket` or `bucket/key`, in the bytes that the operation uses as well.
+    /// The target, as `bucket` or `bucket/key`. These must be exactly the bytes that the operation uses.
     pub resource: &'a [u8],
-    /// What else the request says.
+    /// The values of condition keys for this request.
     pub facts: &'a dyn Facts,
 }
 
-/// Whose objects are, and whether ACLs count (S3 User Guide, "Controlling ownership of objects").
+/// A bucket's setting for who owns its objects and whether ACLs are enabled (S3 User Guide, "Controlling ownership of
+/// objects").
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub enum Ownership {
-    /// All are the bucket owner's, and ACLs give nothing.
+    /// The bucket owner owns all objects, and ACLs are disabled.
     #[default]
     BucketOwnerEnforced,
-    /// The writer's, unless they leave it to the bucket's owner by the ACL `bucket-owner-full-control`.
+    /// The writer owns an object, unless the writer gives it to the bucket owner with the ACL
+    /// `bucket-owner-full-control`.
     BucketOwnerPreferred,
-    /// The writer's.
+    /// The writer owns an object.
     ObjectWriter,
 }
 
 impl Ownership {
-    /// Every one.
+    /// All ownership settings.
     pub const ALL: [Self; 3] = [Self::BucketOwnerEnforced, Self::BucketOwnerPreferred, Self::ObjectWriter];
 
-    /// As S3 names it.
+    /// Returns the setting's name in S3.
     pub const fn name(self) -> &'static str {
         match self {
             Self::BucketOwnerEnforced => "BucketOwnerEnforced",
@@ -59,110 +62,112 @@ impl Ownership {
         }
     }
 
-    /// The one of a name.
+    /// Parses the name of an ownership setting.
     pub fn parse(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|ownership| ownership.name() == name)
     }
 
-    /// Whether ACLs count.
+    /// Returns whether ACLs are enabled.
     pub fn has_acls(self) -> bool {
         self != Self::BucketOwnerEnforced
     }
 }
 
-/// The public access block (S3 User Guide, "Block public access settings").
+/// A bucket's public access block (S3 User Guide, "Block public access settings").
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Block {
-    /// No public ACL can be set.
+    /// `BlockPublicAcls`: rejects attempts to set a public ACL.
     pub block_acls: bool,
-    /// Those that are there give nothing to the public.
+    /// `IgnorePublicAcls`: ignores the public grants in existing ACLs.
     pub ignore_acls: bool,
-    /// No public policy can be set.
+    /// `BlockPublicPolicy`: rejects attempts to set a public bucket policy.
     pub block_policy: bool,
-    /// One that is there gives nothing but to the bucket's owner.
+    /// `RestrictPublicBuckets`: a public bucket policy grants access only to the bucket owner.
     pub restrict: bool,
 }
 
-/// What a bucket says.
+/// The access settings of a bucket.
 #[derive(Clone, Copy, Debug)]
 pub struct Bucket<'a> {
-    /// Whose it is.
+    /// The bucket owner.
     pub owner: &'a str,
-    /// Its policy.
+    /// The bucket policy, if any.
     pub policy: Option<&'a Policy>,
-    /// Its ACL; `None` = its owner's alone.
+    /// The bucket's ACL. `None` means private.
     pub acl: Option<&'a Acl>,
-    /// Its public access block.
+    /// The bucket's public access block.
     pub block: Block,
-    /// Its objects' ownership.
+    /// The bucket's object ownership setting.
     pub ownership: Ownership,
-    /// It is in another account than who asks: what they were given there opens nothing here.
+    /// Whether the bucket is in a different account than the requester. If so, the requester's identity policies grant
+    /// no access to it.
     pub is_foreign: bool,
 }
 
-/// What an object says, or an upload under way.
+/// The access settings of an object or of an in-progress multipart upload.
 #[derive(Clone, Copy, Debug)]
 pub struct Object<'a> {
-    /// Whose it is.
+    /// The object's owner, or the initiator of the upload.
     pub owner: &'a str,
-    /// Its ACL; `None` = its owner's alone.
+    /// The object's ACL. `None` means private.
     pub acl: Option<&'a Acl>,
 }
 
-/// All that has a say.
+/// All rules that apply to a request.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Rules<'a> {
-    /// `None` where the question is about none that is there: to list buckets, or to make one.
+    /// The bucket's settings, or `None` if the request has no existing bucket, as when listing or creating buckets.
     pub bucket: Option<Bucket<'a>>,
-    /// `None` where none is there, or the question is about none.
+    /// The object's settings, or `None` if the object does not exist or the request does not concern one.
     pub object: Option<Object<'a>>,
-    /// Policies that the user and their groups were given; `None` = they have the rights of an account.
+    /// The identity policies of the user and the user's groups. `None` means that the user has the permissions of an
+    /// account.
     pub identity: Option<&'a [Policy]>,
-    /// What a session was restricted to.
+    /// The policy that restricts an STS session, if any.
     pub session: Option<&'a Policy>,
 }
 
-/// Why.
+/// The rule that determined a decision.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reason {
-    /// It is theirs.
+    /// The requester owns the resource or is an admin.
     Owner,
-    /// The bucket's policy says so.
+    /// The bucket policy allows or denies the request.
     BucketPolicy,
-    /// An ACL gives it.
+    /// An ACL allows the request.
     Acl,
-    /// The user's policies say so; or they say no, or nothing else says yes either.
+    /// The user's identity policies allow or deny the request, or the user has identity policies and no rule allows it.
     IdentityPolicy,
-    /// The session's policy says no, or does not say yes.
+    /// The session policy denies the request or does not allow it.
     SessionPolicy,
-    /// Nothing gives it to an account.
+    /// The requester has no identity policies, and no rule allows the request.
     NothingGiven,
 }
 
-/// The answer.
+/// The result of authorization.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Decision {
-    /// Yes.
+    /// The request is allowed.
     Allowed(Reason),
-    /// No.
+    /// The request is denied.
     Denied(Reason),
 }
 
 impl Decision {
-    /// Whether it is a yes.
+    /// Returns whether the request is allowed.
     pub const fn is_allowed(self) -> bool {
         matches!(self, Self::Allowed(_))
     }
 }
 
-/// Whose rights count on what an action is about.
+/// The kind of resource whose owner controls an action.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Belongs {
-    /// The bucket's owner's.
+    /// The bucket owner controls the action.
     Bucket,
-    /// The object's owner's alone, also in another's bucket.
+    /// Only the object owner controls the action, even in another user's bucket.
     Object,
-    /// The bucket's owner's, and those of whoever began the upload.
+    /// Both the bucket owner and the initiator of the upload control the action.
     Upload,
 }
 
@@ -190,26 +195,28 @@ const fn belongs(action: Action) -> Belongs {
     }
 }
 
-/// Whether the bucket's own policy cannot shut its owner out from this: one that denies everything could never be taken back.
+/// Returns whether the action manages the bucket policy. The policy cannot deny such actions to the bucket owner,
+/// because a policy that denies everything could otherwise never be removed.
 const fn is_owners_way_back(action: Action) -> bool {
     matches!(action, Action::GetBucketPolicy | Action::PutBucketPolicy | Action::DeleteBucketPolicy)
 }
 
 impl Bucket<'_> {
-    /// Whether an answer about this action depends on the object itself: who owns it, its ACL, its tags. `others` are the policies of who asks.
+    /// Returns whether the decision for `action` depends on the object's owner, ACL or tags. `requester_policies` are
+    /// the requester's own policies.
     pub fn asks_object<'p>(&'p self, action: Action, others: impl IntoIterator<Item = &'p Policy>) -> bool {
         let has_tags = || self.policy.into_iter().chain(others).any(Policy::needs_existing_tags);
         belongs(action) == Belongs::Object && (self.ownership.has_acls() || has_tags())
     }
 
-    /// Whether it is open to the public, by ACL or policy.
+    /// Returns whether an ACL or the bucket policy makes the bucket public.
     pub fn is_public(&self) -> bool {
         let by_acl = self.ownership.has_acls() && !self.block.ignore_acls && self.acl.is_some_and(Acl::is_public);
         by_acl || !self.block.restrict && self.policy.is_some_and(Policy::is_public)
     }
 }
 
-/// Decides.
+/// Decides whether the rules allow a request.
 pub fn judge(question: &Question<'_>, rules: &Rules<'_>) -> Decision {
     let Question { who, action, resource, facts } = *question;
     let ask = |policies: &[Policy]| {
@@ -219,7 +226,7 @@ pub fn judge(question: &Question<'_>, rules: &Rules<'_>) -> Decision {
     if identity == Some(Says::Deny) {
         return Decision::Denied(Reason::IdentityPolicy);
     }
-    // Whatever else gives it, and be it rights that are not judged here.
+    // A session policy limits every other source of permissions, including native ACLs, which are evaluated elsewhere.
     if rules.session.is_some_and(|policy| ask(std::slice::from_ref(policy)) != Says::Allow) {
         return Decision::Denied(Reason::SessionPolicy);
     }
@@ -240,7 +247,7 @@ fn strongest(a: Says, b: Says) -> Says {
     }
 }
 
-/// What bucket and object say, beside the policies of who asks.
+/// Decides a request on an existing bucket, given the outcome of the requester's identity policies.
 fn by_bucket(
     question: &Question<'_>,
     bucket: &Bucket<'_>,
@@ -258,7 +265,7 @@ fn by_bucket(
         return Decision::Allowed(Reason::IdentityPolicy);
     }
     let has_acls = bucket.ownership.has_acls();
-    // Without ACLs all objects are the bucket owner's.
+    // If ACLs are disabled, the bucket owner owns all objects.
     let object_owner = object.filter(|_| has_acls).map_or(bucket.owner, |object| object.owner);
     let is_theirs = match belongs(action) {
         Belongs::Bucket => owns_bucket,
@@ -268,7 +275,7 @@ fn by_bucket(
     if is_theirs {
         return Decision::Allowed(Reason::Owner);
     }
-    // A bucket's owner gives rights on what is theirs, not on what others keep there.
+    // A bucket policy can grant access only to the bucket owner's resources, not to objects that other users own.
     let is_to_give = belongs(action) != Belongs::Object || object_owner == bucket.owner;
     let is_restricted = bucket.block.restrict && bucket.policy.is_some_and(Policy::is_public) && !owns_bucket;
     if says == Says::Allow && is_to_give && !is_restricted {

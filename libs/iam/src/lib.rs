@@ -1,15 +1,19 @@
-//! Who may do what over S3. Pure: documents and facts in, a decision out.
+//! S3 authorization. One pure function evaluates policies, ACLs, object ownership and public access blocks.
 //!
 //! ```text
 //!   policy documents ─▶ Policy ─┐
-//!   ACLs, canned or granted ────┤
-//!   public access block ────────┼─▶ judge(question, rules) ─▶ Decision, with the reason
+//!   ACLs, canned or explicit ───┤
+//!   public access block ────────┼─▶ authorize(request, rules) ─▶ Decision, with the reason
 //!   object ownership ───────────┤
-//!   who asks for what, on what ─┘
+//!   requester, action, resource ┘
 //! ```
-//! Sources: IAM User Guide, "Policy evaluation logic" and "IAM JSON policy elements"; S3 User Guide, "How Amazon S3 authorizes a request", "Access control list (ACL)
-//! overview", "Blocking public access", "Controlling ownership of objects". Every user of the cluster is an account of its own there.
-//! Why it is as it is: docs/internals/decisions/0007-s3-access.md.
+//! Each user of the cluster corresponds to a separate AWS account. docs/internals/decisions/0007-s3-access.md explains
+//! the design.
+//!
+//! Sources:
+//! - IAM User Guide: "Policy evaluation logic" and "IAM JSON policy elements".
+//! - S3 User Guide: "How Amazon S3 authorizes a request", "Access control list (ACL) overview", "Blocking public
+//!   access" and "Controlling ownership of objects".
 
 mod acl;
 mod action;

@@ -1,4 +1,5 @@
-//! The decision against a slow and obvious one: every action × who asks × what they were given × policy × ACL × block × ownership, and policies made by chance.
+//! Compares [`authorize`] with a simple reference implementation, for every combination of action, requester, identity
+//! policy, bucket policy, ACL, public access block and ownership, and for random policies.
 
 use std::borrow::Cow;
 
@@ -10,7 +11,7 @@ use crate::condition::{Facts, Key};
 use crate::judge::{Block, Bucket, Decision, Object, Ownership, Question, Reason, Rules, Who, judge};
 use crate::policy::Policy;
 
-/// The bucket `b` is alice's; bob keeps the object `b/k` there, where ownership lets him; root is an admin.
+/// Alice owns the bucket `b`. Bob owns the object `b/k` if the ownership setting allows it. Root is an admin.
 const USERS: [&str; 5] = ["alice", "bob", "carol", "root", ""];
 
 struct Request {
@@ -26,7 +27,8 @@ impl Facts for Request {
     }
 }
 
-/// A policy with one statement, and in words: for whom, what it is about, and whether it is a yes.
+/// A bucket policy statement and its expected meaning: the users it matches, the actions it matches and whether it
+/// allows them.
 type Said = (&'static str, fn(&str) -> bool, fn(&str) -> bool, bool);
 
 const POLICIES: [Said; 7] = [
@@ -74,7 +76,7 @@ const POLICIES: [Said; 7] = [
     ),
 ];
 
-/// A policy of the user with one statement, and in words: what it is about, and whether it is a yes.
+/// An identity policy statement and its expected meaning: the actions it matches and whether it allows them.
 type Given = (&'static str, fn(&str) -> bool, bool);
 
 const GIVEN: [Given; 4] = [
@@ -90,7 +92,7 @@ const GIVEN: [Given; 4] = [
 
 const LISTS: [&str; 4] = ["private", "public-read", "public-read-write", "authenticated-read"];
 
-/// Everything that says yes, one after the other, as the documentation has it.
+/// Returns whether a request is allowed, by checking each rule in turn as the AWS documentation describes it.
 fn slowly(
     user: &str,
     action: &str,
@@ -102,7 +104,7 @@ fn slowly(
     ownership: Ownership,
 ) -> bool {
     let enforced = ownership == Ownership::BucketOwnerEnforced;
-    // Who was given policies owns nothing: it is the account's.
+    // A user with identity policies owns nothing, because resources belong to the account.
     let admin = user == "root";
     let bucket_owner = user == "alice" && given.is_none() || admin;
     let of_bob = user == "bob" && given.is_none() || admin;
@@ -180,7 +182,8 @@ fn every_action_for_everybody_under_every_rule() {
                 let acl = Some(&of_bucket);
                 let bucket =
                     Bucket { owner: "alice", policy: policy.as_ref(), acl, block, ownership, is_foreign: false };
-                // Who was given something meets lists of one kind on both: that is enough of them.
+                // To limit the run time, identity policies are tested only with the same ACL on the bucket and the
+                // object.
                 let given = given.iter().filter(|(given, _)| given.is_none() || bucket_list == object_list);
                 for (given, identity) in given {
                     let rules = Rules {
@@ -238,7 +241,7 @@ fn what_a_user_was_given_opens_their_account_and_a_session_only_takes() {
         ("alice", Action::PutObject, none, one, Decision::Allowed(Reason::Owner)),
         ("bob", Action::GetObject, given, one, Decision::Allowed(by_identity)),
         ("bob", Action::GetObject, none, one, Decision::Denied(Reason::NothingGiven)),
-        // Not `NothingGiven`, with which lists of rights would be asked.
+        // The reason must not be `ImplicitDeny`, which would make the gateway fall back to native ACLs.
         ("bob", Action::GetObjectTagging, none, one, Decision::Denied(by_session)),
     ] {
         let who = Who { user, is_admin: false };
@@ -252,11 +255,12 @@ fn what_a_user_was_given_opens_their_account_and_a_session_only_takes() {
     for (user, allowed) in [("alice", true), ("", false)] {
         let who = Who { user, is_admin: false };
         let question = Question { who, action: Action::CreateBucket, resource: b"b", facts: &Request { prefix: None } };
-        assert_eq!(judge(&question, &Rules::default()).is_allowed(), allowed, "buckets are made by users");
+        assert_eq!(judge(&question, &Rules::default()).is_allowed(), allowed, "only users may create buckets");
     }
 }
 
-/// A statement as data: whether it is a yes, for which users, with which patterns of actions, keys and prefixes.
+/// A generated statement: whether it allows, its users, whether they are negated, its action patterns, whether they are
+/// negated, its key patterns and an optional condition on the prefix.
 type Made = (bool, Vec<&'static str>, bool, Vec<&'static str>, bool, Vec<&'static str>, Option<(bool, &'static str)>);
 
 fn json(made: &Made) -> String {
@@ -280,7 +284,7 @@ fn json(made: &Made) -> String {
     )
 }
 
-/// As the definition of each element reads.
+/// Returns whether a statement applies, by following the definition of each element literally.
 fn applies(made: &Made, user: &str, action: &str, key: &str, said: Option<&str>) -> bool {
     let (_, users, but_users, actions, but_actions, keys, prefix) = made;
     let begins = |pattern: &str, text: &str| match pattern.strip_suffix('*') {
@@ -309,7 +313,7 @@ fn made() -> impl Strategy<Value = Made> {
         some(&["k", "a/*", "*"]),
         prefix,
     );
-    // Allow with NotPrincipal is refused.
+    // `Allow` with `NotPrincipal` is invalid, so do not generate it.
     all.prop_map(|(allow, users, but, actions, but_actions, keys, prefix)| {
         (allow, users, but && !allow, actions, but_actions, keys, prefix)
     })

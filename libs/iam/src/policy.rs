@@ -1,4 +1,4 @@
-//! Policies: a document in, statements that are quick to judge out.
+//! Validates policy documents and compiles them into statements that are fast to evaluate.
 
 use crate::action::{Action, Actions};
 use crate::condition::{Condition, Facts};
@@ -6,10 +6,10 @@ use crate::document::{self, Document, Effect, Many, Scalar};
 use crate::glob::{Case, Pattern, Syntax, matches};
 use crate::principal::Principals;
 
-/// LIMIT: bytes of a policy's document (S3: 20 KB).
+/// LIMIT: Maximum size of a policy document in bytes. S3 allows 20 KB.
 pub const POLICY_LENGTH_MAX: usize = 20 << 10;
 
-/// Why a document is no policy.
+/// An error that describes why a policy document is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Malformed(String);
@@ -29,25 +29,25 @@ enum Resources {
 #[derive(Clone, PartialEq, Debug)]
 struct Statement {
     effect: Effect,
-    /// `None` in an identity's policy, which speaks of its own.
+    /// `None` in an identity policy, which applies to the identity that it is attached to.
     principals: Option<Principals>,
-    /// It speaks of everybody but those.
+    /// Whether the statement uses `NotPrincipal`, and so applies to everyone except `principals`.
     but_principals: bool,
     actions: Actions,
     resources: Resources,
     conditions: Vec<Condition>,
 }
 
-/// What a policy says to a request.
+/// The result of evaluating one policy for a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Says {
-    /// Nothing: that is no.
+    /// No statement applies, which is an implicit deny.
     Nothing,
     Allow,
     Deny,
 }
 
-/// A policy.
+/// A validated bucket, identity or session policy.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Policy {
     statements: Vec<Statement>,
@@ -56,38 +56,38 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Reads the policy of a bucket.
+    /// Parses a bucket policy.
     ///
     /// # Errors
-    /// A document that is too long, is no policy, or speaks of other buckets than this one alone.
+    /// Fails if the document is too long, is invalid or names a resource outside `bucket`.
     pub fn of_bucket(text: &str, bucket: &str) -> Result<Self, Malformed> {
         Self::read(text, Some(bucket))
     }
 
-    /// Reads the policy of an identity or a session.
+    /// Parses an identity or session policy.
     ///
     /// # Errors
-    /// A document that is too long or no policy.
+    /// Fails if the document is too long or invalid.
     pub fn of_identity(text: &str) -> Result<Self, Malformed> {
         Self::read(text, None)
     }
 
     fn read(text: &str, bucket: Option<&str>) -> Result<Self, Malformed> {
         if text.len() > POLICY_LENGTH_MAX {
-            let message = format!("a policy of {} bytes; {POLICY_LENGTH_MAX} are the most", text.len());
+            let message = format!("a policy of {} bytes exceeds the maximum of {POLICY_LENGTH_MAX}", text.len());
             return Err(Malformed::new(message));
         }
         let document: Document =
-            serde_json::from_str(text).map_err(|error| Malformed::new(format!("no policy: {error}")))?;
+            serde_json::from_str(text).map_err(|error| Malformed::new(format!("invalid policy: {error}")))?;
         let variables = match document.version.as_deref() {
             None | Some("2008-10-17") => false,
             Some("2012-10-17") => true,
-            Some(other) => return Err(Malformed::new(format!("the version `{other}` is not known"))),
+            Some(other) => return Err(Malformed::new(format!("unknown policy version `{other}`"))),
         };
         let statements = document.statement.0.into_iter().map(|one| Statement::read(one, bucket, variables));
         let statements = statements.collect::<Result<Vec<_>, _>>()?;
         if statements.is_empty() {
-            return Err(Malformed::new("a policy without a statement"));
+            return Err(Malformed::new("a policy must contain at least one statement"));
         }
         Ok(Self {
             is_public: statements.iter().any(Statement::is_public),
@@ -98,17 +98,17 @@ impl Policy {
         })
     }
 
-    /// Whether it gives anything to everybody (S3 User Guide, "The meaning of public").
+    /// Returns whether the policy grants any access to the public (S3 User Guide, "The meaning of public").
     pub const fn is_public(&self) -> bool {
         self.is_public
     }
 
-    /// Whether an answer can depend on the tags that an object has.
+    /// Returns whether a decision can depend on the object's existing tags.
     pub const fn needs_existing_tags(&self) -> bool {
         self.needs_existing_tags
     }
 
-    /// What it says to `user`, or to nobody known where that is empty; a no outweighs every yes.
+    /// Evaluates the policy for `user`, which is empty for an anonymous requester. A `Deny` overrides every `Allow`.
     pub(crate) fn says(&self, user: &str, action: Action, resource: &[u8], facts: &dyn Facts) -> Says {
         let mut says = Says::Nothing;
         for statement in &self.statements {
@@ -130,14 +130,14 @@ fn one_of<T>(yes: Option<T>, no: Option<T>, name: &str) -> Result<(T, bool), Mal
     match (yes, no) {
         (Some(yes), None) => Ok((yes, false)),
         (None, Some(no)) => Ok((no, true)),
-        (None, None) => Err(Malformed::new(format!("a statement without {name}"))),
-        (Some(_), Some(_)) => Err(Malformed::new(format!("a statement with both {name} and Not{name}"))),
+        (None, None) => Err(Malformed::new(format!("a statement is missing {name}"))),
+        (Some(_), Some(_)) => Err(Malformed::new(format!("a statement cannot have both {name} and Not{name}"))),
     }
 }
 
-/// What stands behind `arn:aws:s3:::`: a bucket, or bucket and key.
+/// Parses a resource ARN into a pattern for the part after `arn:aws:s3:::`, which is a bucket or a bucket and a key.
 fn resource(text: &str, bucket: Option<&str>, variables: bool) -> Result<Pattern, Malformed> {
-    let malformed = || Malformed::new(format!("the resource `{text}` is none of S3's"));
+    let malformed = || Malformed::new(format!("the resource `{text}` is not an S3 ARN"));
     let name = match text.splitn(6, ':').collect::<Vec<_>>()[..] {
         ["*"] => "*",
         ["arn", _, "s3" | "*", "" | "*", "" | "*", name] if !name.is_empty() => name,
@@ -166,30 +166,32 @@ fn principals(named: document::Principal) -> Result<Principals, Malformed> {
 }
 
 impl Statement {
-    /// `bucket` where it stands in the policy of one.
+    /// Validates a statement. `bucket` is set if the statement belongs to that bucket's policy.
     fn read(source: document::Statement, bucket: Option<&str>, variables: bool) -> Result<Self, Malformed> {
         let (principals, but_principals) = match (bucket, source.principal, source.not_principal) {
             (None, None, None) => (None, false),
-            (None, ..) => return Err(Malformed::new("the policy of an identity names no Principal")),
+            (None, ..) => return Err(Malformed::new("an identity policy must not contain a Principal")),
             (Some(_), yes, no) => {
                 let (named, but) = one_of(yes, no, "Principal")?;
                 (Some(principals(named)?), but)
             }
         };
         if but_principals && source.effect == Effect::Allow {
-            return Err(Malformed::new("Allow with NotPrincipal would give rights to everybody else"));
+            return Err(Malformed::new(
+                "Allow cannot be used with NotPrincipal: it would grant access to everyone else",
+            ));
         }
         let (names, but_actions) = one_of(source.action, source.not_action, "Action")?;
         let mut actions = Actions::default();
         for name in &names.0 {
             if !actions.add(name) {
-                return Err(Malformed::new(format!("the action `{name}` is not known")));
+                return Err(Malformed::new(format!("unknown action `{name}`")));
             }
         }
         let (named, but_resources) = one_of(source.resource, source.not_resource, "Resource")?;
         let patterns = named.0.iter().map(|text| resource(text, bucket, variables)).collect::<Result<Vec<_>, _>>()?;
         if names.0.is_empty() || patterns.is_empty() {
-            return Err(Malformed::new("a statement with an empty list"));
+            return Err(Malformed::new("a statement has an empty list of actions or resources"));
         }
         let mut conditions = Vec::new();
         for (operator, keys) in source.condition.0 {
@@ -231,7 +233,7 @@ mod tests {
     use super::*;
     use crate::condition::NoFacts;
 
-    /// A policy of the bucket `b` with one statement.
+    /// Parses a policy with one statement for the bucket `b`.
     fn of(statement: &str) -> Result<Policy, Malformed> {
         Policy::of_bucket(&format!(r#"{{"Version": "2012-10-17", "Statement": {{{statement}}}}}"#), "b")
     }
@@ -262,27 +264,27 @@ mod tests {
         let longer = |more: &str| format!("{GET}, {more}");
         for (statement, why) in [
             ("", "missing field"),
-            (r#""Effect": "Allow""#, "without Principal"),
+            (r#""Effect": "Allow""#, "missing Principal"),
             (r#""Effect": "allow", "Principal": "*", "Action": "*", "Resource": "*""#, "unknown variant"),
-            (r#""Effect": "Allow", "Principal": "bob", "Action": "*", "Resource": "*""#, "a principal is"),
-            (r#""Effect": "Allow", "Principal": "*", "Resource": "*""#, "without Action"),
-            (r#""Effect": "Allow", "Principal": "*", "Action": "s3:GetObject""#, "without Resource"),
+            (r#""Effect": "Allow", "Principal": "bob", "Action": "*", "Resource": "*""#, "a principal must be"),
+            (r#""Effect": "Allow", "Principal": "*", "Resource": "*""#, "missing Action"),
+            (r#""Effect": "Allow", "Principal": "*", "Action": "s3:GetObject""#, "missing Resource"),
             (r#""Effect": "Allow", "Principal": "*", "Action": [], "Resource": "*""#, "empty list"),
-            (r#""Effect": "Allow", "Principal": "*", "Action": "s3:GetObjekt", "Resource": "*""#, "is not known"),
-            (r#""Effect": "Allow", "NotPrincipal": {"AWS": "bob"}, "Action": "*", "Resource": "*""#, "everybody else"),
+            (r#""Effect": "Allow", "Principal": "*", "Action": "s3:GetObjekt", "Resource": "*""#, "unknown action"),
+            (r#""Effect": "Allow", "NotPrincipal": {"AWS": "bob"}, "Action": "*", "Resource": "*""#, "everyone else"),
             (
                 r#""Effect": "Allow", "Principal": "*", "Action": "*", "Resource": "arn:aws:s3:::c/*""#,
                 "not in the bucket",
             ),
-            (r#""Effect": "Allow", "Principal": "*", "Action": "*", "Resource": "arn:aws:sqs:::b""#, "none of S3's"),
-            (r#""Effect": "Allow", "Principal": "*", "Action": "*", "Resource": "b/*""#, "none of S3's"),
+            (r#""Effect": "Allow", "Principal": "*", "Action": "*", "Resource": "arn:aws:sqs:::b""#, "not an S3 ARN"),
+            (r#""Effect": "Allow", "Principal": "*", "Action": "*", "Resource": "b/*""#, "not an S3 ARN"),
             (&longer(r#""Effect": "Deny""#), "duplicate field"),
             (&longer(r#""NotAction": "s3:PutObject""#), "both Action"),
             (&longer(r#""Conditions": {}"#), "unknown field"),
-            (&longer(r#""Condition": {"Bool": {}, "Bool": {}}"#), "comes twice"),
+            (&longer(r#""Condition": {"Bool": {}, "Bool": {}}"#), "duplicate key"),
             (
                 &longer(r#""Condition": {"Bool": {"aws:SecureTransport": "true", "aws:SecureTransport": "false"}}"#),
-                "comes twice",
+                "duplicate key",
             ),
             (&longer(r#""Condition": {"StringEquals": {"s3:prefix": {"a": "b"}}}"#), "invalid type"),
         ] {
@@ -342,7 +344,7 @@ mod tests {
             let text = String::from_utf8_lossy(bytes);
             let read = Policy::of_bucket(&text, "b");
             if let Ok(policy) = &read {
-                // Whatever it is, it can be judged.
+                // Evaluating an accepted policy must not panic either.
                 policy.says("bob", Action::GetObject, b"b/k", &NoFacts);
             }
             read.is_ok()

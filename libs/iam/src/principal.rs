@@ -1,49 +1,52 @@
-//! Whom a statement speaks of (IAM User Guide, "AWS JSON policy elements: Principal").
+//! The principals to which a statement applies (IAM User Guide, "AWS JSON policy elements: Principal").
 
 use crate::policy::Malformed;
 
-/// Some users, or everybody. Services, roles and identity providers can be named, and are nobody here.
+/// A set of users, or everyone. A policy may also name services, roles and identity providers, but these match no
+/// requester.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Principals {
-    /// Also who does not say who they are.
+    /// Whether the set contains all requesters, including anonymous ones.
     pub everybody: bool,
     users: Vec<String>,
 }
 
 impl Principals {
-    /// Adds one of a kind: `AWS`, `CanonicalUser`, `Service` or `Federated`.
+    /// Adds a principal of type `kind`: `AWS`, `CanonicalUser`, `Service` or `Federated`.
     ///
     /// # Errors
-    /// What is none of that kind.
+    /// Fails if the type is unknown or the name is invalid for that type.
     pub fn add(&mut self, kind: &str, name: &str) -> Result<(), Malformed> {
         match (kind, name) {
-            (_, "") => return Err(Malformed::new(format!("an empty principal of kind `{kind}`"))),
+            (_, "") => return Err(Malformed::new(format!("a principal of type `{kind}` is empty"))),
             ("AWS", "*") => self.everybody = true,
             ("AWS", name) if name.contains(['*', '?']) => {
-                return Err(Malformed::new(format!("the principal `{name}`: `*` stands for everybody or not at all")));
+                return Err(Malformed::new(format!("invalid principal `{name}`: a wildcard must be a single `*`")));
             }
             ("AWS", name) if name.starts_with("arn:") => self.users.extend(of_arn(name)?),
             ("AWS" | "CanonicalUser", name) => self.users.push(name.to_owned()),
             ("Service" | "Federated", _) => {}
             _ => {
                 return Err(Malformed::new(format!(
-                    "a principal is AWS, CanonicalUser, Service or Federated, not `{kind}`"
+                    "unknown principal type `{kind}`; expected AWS, CanonicalUser, Service or Federated"
                 )));
             }
         }
         Ok(())
     }
 
-    /// Whether a user is meant; the empty name is nobody's.
+    /// Returns whether the set contains `user`. An empty name denotes an anonymous requester, which only `*` matches.
     pub fn has(&self, user: &str) -> bool {
         self.everybody || !user.is_empty() && self.users.iter().any(|name| name == user)
     }
 }
 
-/// The user of an ARN. Each is an account of its own, `arn:aws:iam::alice:root`; `arn:aws:iam:::user/alice` is the same one, and `arn:aws:iam::acme:user/alice` the
-/// user `acme$alice` of a tenant.
+/// Returns the user that an ARN identifies, or `None` if the ARN is valid but cannot match a user.
+///
+/// Each user is its own account, so `arn:aws:iam::alice:root` and `arn:aws:iam:::user/alice` both identify `alice`.
+/// `arn:aws:iam::acme:user/alice` identifies the tenant user `acme$alice`.
 fn of_arn(arn: &str) -> Result<Option<String>, Malformed> {
-    let malformed = || Malformed::new(format!("the principal `{arn}` is none"));
+    let malformed = || Malformed::new(format!("invalid principal ARN `{arn}`"));
     let fields: Vec<&str> = arn.splitn(6, ':').collect();
     let [_, _, service @ ("iam" | "sts"), "", account, name] = fields[..] else { return Err(malformed()) };
     let user = match name.rsplit_once('/') {
@@ -52,7 +55,7 @@ fn of_arn(arn: &str) -> Result<Option<String>, Malformed> {
             "" => user.to_owned(),
             account => format!("{account}${user}"),
         },
-        // There are none here.
+        // O3 has no roles or federated users.
         Some((kind, _)) if ["role", "assumed-role", "federated-user"].iter().any(|known| kind.starts_with(known)) => {
             return Ok(None);
         }

@@ -1,9 +1,11 @@
-//! What a byte costs where several messages are hashed at the same time: each by crate `md-5` on a thread, and all in a pool.
+//! Compares the cost per byte of hashing concurrent messages with the `md-5` crate, one thread each, and with a
+//! [`Pool`].
 //!
-//! `cargo bench -p ozone-md5` prints one table. Messages come as bodies do: in batches of 1 MiB of pieces that end anywhere. CPU is the whole
-//! process'; of five runs the cheapest counts, for what other programs take from shared cores is noise.
+//! `cargo bench -p ozone-md5` prints one table. Like request bodies, the messages arrive in 1 MiB batches of unaligned
+//! chunks. CPU time is that of the whole process. The best of five runs is reported, to filter out noise from other
+//! programs on shared cores.
 
-#![allow(missing_docs, reason = "a program")]
+#![allow(missing_docs, reason = "a benchmark has no public API")]
 
 use std::future::Future;
 use std::time::{Duration, Instant};
@@ -23,7 +25,7 @@ fn cpu() -> Duration {
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// CPU and time of a byte in nanoseconds, where `streams` of `hash` run.
+/// Returns the CPU time and the elapsed time per byte, in nanoseconds, of `streams` concurrent calls of `hash`.
 async fn measure<F: Future<Output = ()> + Send + 'static>(streams: usize, hash: impl Fn(Vec<Bytes>) -> F) -> [f64; 2] {
     let mut best = [f64::MAX; 2];
     for _ in 0..RUNS {
@@ -52,7 +54,7 @@ async fn alone(batch: Vec<Bytes>) {
             batch.iter().for_each(|bytes| md5.update(bytes));
             md5
         });
-        md5 = hashing.await.expect("hashing does not panic");
+        md5 = hashing.await.expect("the hashing task should not panic");
     }
     std::hint::black_box(md5.finalize());
 }
@@ -60,14 +62,14 @@ async fn alone(batch: Vec<Bytes>) {
 async fn together(pool: Pool, batch: Vec<Bytes>) {
     let mut context = Context::default();
     for _ in 0..BATCHES {
-        context = pool.update(context, batch.clone()).await.expect("hashing does not panic");
+        context = pool.update(context, batch.clone()).await.expect("the worker should not panic");
     }
     std::hint::black_box(context.finish());
 }
 
 #[tokio::main]
 async fn main() {
-    println!("streams   md-5: CPU ns/B   GiB/s   pool: CPU ns/B   GiB/s   CPU of md-5's");
+    println!("streams   md-5: CPU ns/B   GiB/s   pool: CPU ns/B   GiB/s      CPU vs md-5");
     let speed = |nanoseconds: f64| 1e9 / nanoseconds / f64::from(1 << 30);
     for streams in [1, 2, 4, 8, 16] {
         let [one, one_time] = measure(streams, alone).await;

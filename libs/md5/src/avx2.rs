@@ -1,10 +1,10 @@
-//! Eight MD5s at once: RFC 1321 with a vector of eight words where it has one.
+//! Computes eight MD5 digests in parallel, by running RFC 1321 on vectors of eight words.
 //!
-//! A step of MD5 waits for the one before it, so one message leaves most of a core idle. Vectors wait just as long, but for eight
-//! messages: eight blocks take 1.1 times as long as one does without them. AVX-512's rotation and its functions of three inputs were
-//! measured too, and gained 5 %: not worth a second form.
+//! Each MD5 step depends on the previous one, so a single message leaves most of a core idle. A vector step has the
+//! same latency but serves eight messages: eight blocks take 1.1 times as long as one scalar block. AVX-512's rotate
+//! and ternary logic instructions gain only 5%, which does not justify a second implementation.
 //!
-//! All of it is safe code but for the question whether the processor has AVX2, which `lanes.rs` asks.
+//! This module is safe code, but callers must check that the processor supports AVX2. `lanes.rs` does so.
 
 use std::arch::x86_64::{
     __m256i, _mm_extract_epi32, _mm_set_epi32, _mm256_add_epi32, _mm256_and_si256, _mm256_andnot_si256,
@@ -17,10 +17,10 @@ use std::hint::black_box;
 
 use crate::{Block, State};
 
-/// Messages in a vector.
+/// Number of messages in one vector.
 pub(crate) const WIDTH: usize = 8;
 
-/// What each step adds: 2³² · |sin(step + 1)|.
+/// The constant that each step adds: 2³² · |sin(step + 1)|.
 const SINES: [[u32; 16]; 4] = [
     [
         0xd76aa478, 0xe8c7b756, 0x242070db, 0xc1bdceee, 0xf57c0faf, 0x4787c62a, 0xa8304613, 0xfd469501, 0x698098d8,
@@ -40,16 +40,17 @@ const SINES: [[u32; 16]; 4] = [
     ],
 ];
 
-/// One word of each message.
+/// One word from each of the eight messages.
 type Words = __m256i;
 
-/// Takes each state on over its message's blocks, of which all messages have as many as the first.
+/// Updates each state with the blocks of its message. All messages must have as many blocks as the first.
 #[target_feature(enable = "avx2")]
 pub(crate) fn compress(states: &mut [State; WIDTH], messages: [&[Block]; WIDTH]) {
     let count = messages[0].len();
     let messages = messages.map(|blocks| &blocks[..count]);
     let block = |message: usize, at: usize| &messages[message][at];
-    // A constant that the compiler knows it adds last, just where the next step waits: 1.3 times the time. So it must not know them.
+    // Hide the constants from the compiler. It would add a known constant last, on the critical path of the next step,
+    // which takes 1.3 times as long.
     let [sines_f, sines_g, sines_h, sines_i] = black_box(&SINES);
     let mut state = gather(|message| states[message]);
     for at in 0..count {
@@ -70,7 +71,7 @@ pub(crate) fn compress(states: &mut [State; WIDTH], messages: [&[Block]; WIDTH])
     scatter(state, states);
 }
 
-/// Sixteen steps.
+/// Performs one round of sixteen steps.
 #[target_feature(enable = "avx2")]
 #[inline]
 fn round(
@@ -80,7 +81,7 @@ fn round(
     sines: &[u32; 16],
     word: impl Fn(usize) -> Words,
 ) -> [Words; 4] {
-    // One loop of sixteen steps the compiler leaves as it is, which takes 1.6 times as long; these it unrolls.
+    // The compiler unrolls these nested loops, but not a single loop of sixteen steps, which takes 1.6 times as long.
     for four in 0..4 {
         for (at, turn) in turns.into_iter().enumerate() {
             let step = 4 * four + at;
@@ -99,7 +100,7 @@ fn words_of(block: &Block, quarter: usize) -> [u32; 4] {
     from_fn(|word| u32::from_le_bytes(words[word]))
 }
 
-/// Four words of each message: the first of all messages, the second of all, and so on.
+/// Loads four words from each message, and transposes them so that vector `i` holds word `i` of every message.
 #[target_feature(enable = "avx2")]
 #[inline]
 fn gather(of: impl Fn(usize) -> [u32; 4]) -> [Words; 4] {
@@ -110,7 +111,7 @@ fn gather(of: impl Fn(usize) -> [u32; 4]) -> [Words; 4] {
     transpose(from_fn(|at| _mm256_set_m128i(row(at + 4), row(at))))
 }
 
-/// What [`gather`] gathered, back.
+/// Reverses [`gather`], storing each message's words in its state.
 #[target_feature(enable = "avx2")]
 #[inline]
 fn scatter(words: [Words; 4], to: &mut [State; WIDTH]) {
@@ -129,7 +130,7 @@ fn scatter(words: [Words; 4], to: &mut [State; WIDTH]) {
     }
 }
 
-/// Turns rows into columns, in each half of the vectors for itself.
+/// Transposes the 4×4 matrix in each 128-bit half of the vectors.
 #[target_feature(enable = "avx2")]
 #[inline]
 fn transpose([a, b, c, d]: [Words; 4]) -> [Words; 4] {

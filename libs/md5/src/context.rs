@@ -1,29 +1,29 @@
-//! One message (RFC 1321), in pieces of any size.
+//! Incremental MD5 (RFC 1321) of one message, in chunks of any size.
 
 use md5::block_api::compress;
 
 use crate::lanes::Lane;
 use crate::{BLOCK, Block, State};
 
-/// MD5 of the bytes so far.
+/// The state of an incremental MD5 computation.
 #[derive(Clone, Debug)]
 pub struct Context {
     state: State,
-    /// Begins with the last `length % 64` bytes, which fill no block yet.
+    /// The last `length % 64` bytes of input, which do not fill a block yet, are at the start of this buffer.
     rest: Block,
-    /// Bytes so far.
+    /// Number of bytes hashed so far.
     length: u64,
 }
 
 impl Default for Context {
-    /// Of no bytes yet.
+    /// Returns the state of an empty message.
     fn default() -> Self {
         Self { state: [0x67452301, 0xefcdab89, 0x98badcfe, 0x10325476], rest: [0; BLOCK], length: 0 }
     }
 }
 
 impl Context {
-    /// Takes the next bytes.
+    /// Hashes the next bytes of the message.
     pub fn update(&mut self, mut bytes: &[u8]) {
         let begun = self.begun();
         if begun > 0 {
@@ -42,21 +42,22 @@ impl Context {
         self.length += bytes.len() as u64;
     }
 
-    /// Bytes of a block that is not full.
+    /// Returns the number of bytes in the incomplete last block.
     pub(crate) fn begun(&self) -> usize {
         (self.length % BLOCK as u64) as usize
     }
 
-    /// Counts the blocks as taken and gives what takes them. To be called where no block is begun.
+    /// Adds `blocks` to the message length, and returns a lane that the caller must then compress. No partial block may
+    /// be buffered.
     pub(crate) fn lane<'a>(&'a mut self, blocks: &'a [Block]) -> Lane<'a> {
-        assert_eq!(self.begun(), 0, "a block is begun");
+        assert_eq!(self.begun(), 0, "a lane must start at a block boundary");
         self.length += (blocks.len() * BLOCK) as u64;
         Lane { state: &mut self.state, blocks }
     }
 
-    /// The MD5 of all bytes.
+    /// Finishes the message and returns its digest.
     pub fn finish(mut self) -> [u8; 16] {
-        // After the message come one bit, zeros, and its length in bits at the end of a block.
+        // The padding is a one bit, zeros, and the message length in bits at the end of a block.
         const LENGTH_AT: usize = BLOCK - size_of::<u64>();
         let bits = self.length.wrapping_mul(8);
         let zeros = (BLOCK + LENGTH_AT - 1 - self.begun()) % BLOCK;
@@ -71,7 +72,7 @@ impl Context {
     }
 }
 
-/// MD5 of a short message.
+/// Returns the MD5 digest of a short message.
 pub fn md5(bytes: &[u8]) -> [u8; 16] {
     let mut context = Context::default();
     context.update(bytes);

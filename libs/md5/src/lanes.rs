@@ -1,4 +1,5 @@
-//! One pass over blocks of several messages: all at once where the processor has vectors for it, else one after the other.
+//! Compresses blocks of several messages in one pass: in parallel if the processor supports AVX2, and otherwise
+//! sequentially.
 
 use md5::block_api::compress as compress_one;
 
@@ -6,15 +7,15 @@ use md5::block_api::compress as compress_one;
 use crate::avx2;
 use crate::{Block, State};
 
-/// A message's part of a pass.
+/// One message's share of a pass.
 pub(crate) struct Lane<'a> {
-    /// What the blocks change.
+    /// The state to update.
     pub state: &'a mut State,
     /// The message's next blocks.
     pub blocks: &'a [Block],
 }
 
-/// The number of messages that take a pass no longer than one does.
+/// Returns the number of messages that one pass hashes in about the same time as a single message.
 pub(crate) fn width() -> usize {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") {
@@ -23,16 +24,18 @@ pub(crate) fn width() -> usize {
     1
 }
 
-/// Takes every message on over its blocks. All have equally many; the messages are at most [`width`].
+/// Updates each lane's state with its blocks. All lanes must have the same number of blocks, and there must be at most
+/// [`width`] lanes.
 pub(crate) fn compress(lanes: &mut [Lane<'_>]) {
     #[cfg(target_arch = "x86_64")]
     if lanes.len() > 1 && is_x86_feature_detected!("avx2") {
         use std::array::from_fn;
-        // Where messages are missing, the first one's blocks stand in: they are at hand, and what comes of them is dropped.
+        // Fill unused lanes with the first lane's blocks, which are already in the CPU cache, and discard their
+        // results.
         let blocks = from_fn(|at| lanes.get(at).unwrap_or(&lanes[0]).blocks);
         let mut states = from_fn(|at| lanes.get(at).map_or([0; 4], |lane| *lane.state));
-        // SAFETY: the function needs AVX2 and nothing else, and the processor has it.
-        #[expect(unsafe_code, reason = "what the processor has is known at run time only")]
+        // SAFETY: The function requires only AVX2, which was detected above.
+        #[expect(unsafe_code, reason = "CPU features are detected at run time")]
         unsafe {
             avx2::compress(&mut states, blocks);
         }
@@ -61,7 +64,7 @@ mod tests {
             seeds in uniform32(any::<u8>()),
             count in 0..5_usize,
         ) {
-            // Every block of every message is another one.
+            // Make every block of every message distinct.
             let block = |lane: usize, at: usize| -> Block {
                 std::array::from_fn(|byte| seeds[byte % 32].wrapping_mul(byte as u8 | 1).wrapping_add((lane * 31 + at) as u8))
             };

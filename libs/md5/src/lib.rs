@@ -1,16 +1,19 @@
-//! MD5 of several messages at once.
+//! Multi-buffer MD5, which hashes several messages in parallel.
 //!
-//! S3 wants the MD5 of every object, and on a large PUT nothing takes as long: each step of MD5 waits for the one before, which leaves most
-//! of a core idle. Steps of other messages fill it at hardly any cost, so bodies that arrive at the same time are hashed together.
+//! S3 requires the MD5 of every object, and computing it is the slowest part of a large PUT. Each MD5 step depends on
+//! the previous one, which leaves most of a core idle. Steps of other messages can use that capacity almost for free,
+//! so this crate hashes concurrent request bodies together.
 //!
 //! ```text
-//!   body ──(Context, batch)──▶ pool.rs: up to eight that are there ──▶ lanes.rs: blocks of each in one pass ──▶ avx2.rs
-//!     ◀──────(Context)───────────┘                                       └─ of one alone: crate `md-5`
+//!   body ──(Context, batch)──▶ pool.rs: groups up to eight batches ──▶ lanes.rs: one pass over all ──▶ avx2.rs
+//!     ◀──────(Context)───────────┘                                       └─ a single message: crate `md-5`
 //! ```
-//! A [`Context`] is a message's state between its pieces. Whoever holds it takes the message on, alone ([`Context::update`]) or beside
-//! others ([`Pool::update`]); what comes of a message never depends on the others.
+//! A [`Context`] holds a message's state between chunks. Its owner hashes further chunks either directly
+//! ([`Context::update`]) or together with other messages ([`Pool::update`]). A message's digest never depends on the
+//! other messages.
 //!
-//! This is a crate of its own so that builds for tests can optimise it: there the vectors would be fifty times slower than `md-5`.
+//! This is a separate crate so that test builds can compile it with optimizations. Unoptimized, the SIMD code would be
+//! fifty times slower than `md-5`.
 
 #[cfg(target_arch = "x86_64")]
 mod avx2;
@@ -23,7 +26,7 @@ pub use pool::{Batch, Pool};
 
 const BLOCK: usize = 64;
 
-/// What MD5 takes at a time.
+/// The unit of input that MD5 processes at a time.
 type Block = [u8; BLOCK];
-/// What it knows of the blocks so far.
+/// The MD5 chaining state after the blocks processed so far.
 type State = [u32; 4];

@@ -1,11 +1,11 @@
-//! Brings messages together that are hashed at the same time.
+//! Groups the batches of concurrent messages so that they are hashed together.
 //!
-//! A batch waits until somebody waits for it, which is when its message's next one is full. By then most other messages have a batch
-//! here too, and a worker takes all of them on by one pass at a time, the oldest first, in lanes for up to eight. Hashed as soon as they
-//! come, batches would seldom meet, and one alone takes as long as eight together.
+//! A batch stays queued until its caller awaits it, which happens when the message's next batch is full. By then most
+//! other messages have queued a batch too. A worker advances up to eight of them in each pass, oldest first. If batches
+//! were hashed on arrival, they would rarely overlap, and one batch takes as long as eight.
 //!
-//! Workers run on threads that may block. There are as many as are needed for the batches that somebody waits for; what is left over when
-//! one ends goes back to the others that wait.
+//! Workers run on blocking threads. The pool runs only as many workers as the due batches need. When a worker exits, it
+//! returns its unfinished batches to the queue.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -21,42 +21,46 @@ use tokio::sync::oneshot::error::RecvError;
 use crate::lanes::{self, Lane};
 use crate::{BLOCK, Context};
 
-/// LIMIT: blocks of each message in a pass. Whoever comes meanwhile waits for its end: 0.1 ms.
+/// LIMIT: Maximum number of blocks per message in one pass. A new batch waits for the current pass, which takes up to
+/// 0.1 ms.
 const PASS_MAX: usize = 1024;
 
-/// The workers and what waits for them. Clones are the same pool; one belongs to one runtime.
+/// A queue of batches and the workers that hash them. Clones share the same pool. Use a pool on only one runtime.
 #[derive(Clone, Default)]
 pub struct Pool {
     queue: Arc<Mutex<Queue>>,
 }
 
-/// Between two calls of the pool the workers have lanes for all jobs that are due.
+/// The pool's shared state. Invariant: whenever the lock is free, the workers have enough lanes for all due jobs.
 #[derive(Default)]
 struct Queue {
-    /// Jobs in nobody's lanes, by number.
+    /// The jobs that no worker holds, by job number.
     waiting: BTreeMap<u64, Job>,
-    /// Those that wait and those in lanes.
+    /// Total number of jobs, both waiting and held by workers.
     jobs: usize,
     /// The number of the next job.
     next: u64,
-    /// Jobs of lower numbers are due: somebody waits for one of them.
+    /// Jobs with a lower number than this are due, because a caller has awaited one of them.
     due_before: u64,
-    /// How many they are.
+    /// Number of due jobs.
     due: usize,
     workers: usize,
 }
 
-/// A batch of one message.
+/// The work of hashing one batch of a message.
 struct Job {
     number: u64,
     context: Context,
-    /// What is left of the piece in hand.
+    /// The unhashed remainder of the current chunk.
     piece: Bytes,
     later: std::vec::IntoIter<Bytes>,
     answer: oneshot::Sender<Context>,
 }
 
-/// A batch on its way; gives its message back. It is due once it is polled, which is to be done on the runtime, and given up where it is dropped.
+/// A future that resolves to the message's updated [`Context`].
+///
+/// The batch becomes due when it is first polled, which must happen on the runtime. Dropping the future cancels the
+/// batch.
 pub struct Batch {
     pool: Pool,
     number: u64,
@@ -64,7 +68,7 @@ pub struct Batch {
 }
 
 impl Pool {
-    /// Takes a message on over the next pieces, together with others.
+    /// Queues the next chunks of a message, to be hashed together with other messages.
     pub fn update(&self, context: Context, pieces: Vec<Bytes>) -> Batch {
         let (answer, answered) = oneshot::channel();
         let mut queue = self.queue.lock();
@@ -76,8 +80,8 @@ impl Pool {
         Batch { pool: self.clone(), number, answered }
     }
 
-    /// Makes a job due, and with it all that are here: they take no longer together. Gives the number of workers that the caller has to
-    /// start for them.
+    /// Marks a job as due, along with all other queued jobs, because hashing them together takes no longer. Returns the
+    /// number of workers that the caller must start.
     fn hurry(&self, number: u64) -> usize {
         let mut queue = self.queue.lock();
         if number < queue.due_before {
@@ -89,21 +93,23 @@ impl Pool {
         missing
     }
 
-    /// One pass of a worker with these jobs in its lanes; `false` once it is to end.
+    /// Runs one pass of a worker that holds `jobs`. Returns `false` if the worker must exit.
     fn turn(&self, jobs: &mut Vec<Job>) -> bool {
         if !self.regroup(jobs) {
             return false;
         }
         for done in jobs.extract_if(.., |job| !job.seek()) {
-            // ORDER: first it is counted out. The answer may bring the message's next batch, which would seem to need another worker.
+            // ORDER: Update the counts before sending the result. The result may trigger the message's next batch,
+            // which would otherwise appear to need another worker.
             self.queue.lock().count_out(done.number);
-            let _ = done.answer.send(done.context); // Whoever asked may be gone.
+            let _ = done.answer.send(done.context); // The caller may have dropped the batch.
         }
         pass(jobs);
         true
     }
 
-    /// Fills a worker's lanes with the oldest jobs; `false` where the others have lanes for all that are due.
+    /// Fills a worker's lanes with the oldest jobs. Returns `false` if the other workers have enough lanes for all due
+    /// jobs.
     fn regroup(&self, jobs: &mut Vec<Job>) -> bool {
         let mut queue = self.queue.lock();
         queue.waiting.extend(jobs.drain(..).map(|job| (job.number, job)));
@@ -124,7 +130,7 @@ impl Queue {
 }
 
 impl Future for Batch {
-    /// It fails only where the worker died.
+    /// An error means that the worker died.
     type Output = Result<Context, RecvError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut std::task::Context<'_>) -> Poll<Self::Output> {
@@ -142,7 +148,7 @@ impl Future for Batch {
 impl Drop for Batch {
     fn drop(&mut self) {
         let mut queue = self.pool.queue.lock();
-        // One in a worker's lanes leaves them after the pass.
+        // If a worker holds the job, the worker discards it after the current pass.
         if queue.waiting.remove(&self.number).is_some() {
             queue.count_out(self.number);
         }
@@ -150,13 +156,13 @@ impl Drop for Batch {
 }
 
 impl Job {
-    /// Whole blocks at hand.
+    /// Returns the number of whole blocks in the current chunk.
     fn blocks(&self) -> usize {
         self.piece.len() / BLOCK
     }
 
-    /// Goes on to the next whole blocks; pieces end anywhere, so what lies between is hashed on the way. `false` where there are no
-    /// more, or nobody waits for them.
+    /// Advances to the next run of whole blocks, hashing the partial blocks at chunk boundaries on the way. Returns
+    /// `false` if the job has no more blocks or was canceled.
     fn seek(&mut self) -> bool {
         while self.context.begun() > 0 || self.blocks() == 0 {
             let odd = self.piece.len().min(BLOCK - self.context.begun());
@@ -170,7 +176,7 @@ impl Job {
     }
 }
 
-/// Takes each message on by as many blocks as all have at hand.
+/// Hashes the same number of blocks for every job: as many as all of their current chunks contain, up to the limit.
 fn pass(jobs: &mut [Job]) {
     let count = jobs.iter().map(Job::blocks).min().unwrap_or(0).min(PASS_MAX);
     let mut lanes: Vec<Lane<'_>> =
@@ -190,7 +196,7 @@ mod tests {
 
     use super::*;
 
-    /// What may happen next, in any order.
+    /// An event that can occur at any time.
     #[derive(Clone, Debug)]
     enum Event {
         Joins(Vec<Vec<u8>>),
@@ -208,7 +214,7 @@ mod tests {
         ]
     }
 
-    /// A pool whose workers take turns as they are told to.
+    /// A pool whose workers are stepped manually by the test.
     #[derive(Default)]
     struct World {
         pool: Pool,
@@ -234,7 +240,7 @@ mod tests {
                 Event::Turn(index) if !self.workers.is_empty() => {
                     let at = index.index(self.workers.len());
                     if !self.pool.turn(&mut self.workers[at]) {
-                        assert!(self.workers.swap_remove(at).is_empty(), "it leaves nothing behind");
+                        assert!(self.workers.swap_remove(at).is_empty(), "an exiting worker must hold no jobs");
                     }
                 }
                 Event::IsHurried(_) | Event::IsDropped(_) | Event::Turn(_) => {}
@@ -242,7 +248,7 @@ mod tests {
             let queue = self.pool.queue.lock();
             assert_eq!(queue.workers, self.workers.len());
             assert_eq!(queue.jobs, queue.waiting.len() + self.workers.iter().map(Vec::len).sum::<usize>());
-            assert!(queue.due <= queue.workers * lanes::width(), "there are lanes for all that are due");
+            assert!(queue.due <= queue.workers * lanes::width(), "every due job must have a lane");
             let due = |job: &&Job| job.number < queue.due_before;
             let all = queue.waiting.values().chain(self.workers.iter().flatten());
             assert_eq!(queue.due, all.filter(due).count());
@@ -265,7 +271,7 @@ mod tests {
                 world.workers.extend((0..missing).map(|_| Vec::new()));
             }
             for (mut batch, whole) in world.asked {
-                let context = batch.answered.try_recv().expect("all are answered when the last worker ends");
+                let context = batch.answered.try_recv().expect("every batch should be finished");
                 prop_assert_eq!(&context.finish()[..], &Md5::digest(whole)[..]);
             }
         }

@@ -1,12 +1,12 @@
-//! Arbitrary bytes against a parser, in a unit test, on stable Rust.
+//! A small mutation fuzzer for parsers, which runs in unit tests on stable Rust.
 //!
-//! Every parser of bytes from outside has a test that calls [`fuzz`]. It first parses each file of a kept corpus, then mutations of
-//! them for some seconds. An input whose outcome is new (another error, another shape of the result) joins the pool from which
-//! mutations are made: without counters in the compiled code this is what guides the search. A parser fails by panicking;
-//! assertions on what it returns belong into the closure.
+//! Every parser of untrusted input has a test that calls [`fuzz`]. That function parses each file of a checked-in
+//! corpus, and then parses mutations of those files for a few seconds. If an input has a new outcome, such as a
+//! different error or shape of result, it joins the pool of inputs to mutate. This guides the search without coverage
+//! instrumentation. A parser fails the test by panicking, so assertions on its result belong in the closure.
 //!
-//! `OZONE_FUZZ_SECONDS` sets how long (default 5), `OZONE_FUZZ_SEED` repeats a run. A failing input is printed as a line that
-//! adds it to the corpus, where it stays.
+//! `OZONE_FUZZ_SECONDS` sets the duration (default 5), and `OZONE_FUZZ_SEED` reproduces a run. On failure, the fuzzer
+//! prints a shell command that adds the input to the corpus.
 
 mod mutate;
 
@@ -19,16 +19,18 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// LIMIT: bytes of one input.
+/// LIMIT: Maximum size of an input in bytes.
 const INPUT_MAX: usize = 64 << 10;
-/// LIMIT: inputs kept for mutation; beyond, a new one replaces another.
+/// LIMIT: Maximum number of inputs kept for mutation. When the pool is full, a new input replaces a random one.
 const POOL_MAX: usize = 4096;
 
-/// Parses every file of the folder `corpus` and then mutations of them. `dictionary`: words of the format, put in now and
-/// then. `parse` gives what tells outcomes apart, e.g. the text of the error or the name of the variant.
+/// Parses every file in the `corpus` directory, and then mutations of those files.
+///
+/// `dictionary` contains tokens of the format, which mutations occasionally insert. `parse` returns a value that
+/// distinguishes outcomes, such as the error message or the name of the variant.
 ///
 /// # Panics
-/// Where `parse` does, naming the input; where the corpus is empty or cannot be read.
+/// Panics and prints the input if `parse` panics. Also panics if the corpus is empty or cannot be read.
 pub fn fuzz<T: Hash>(corpus: impl AsRef<Path>, dictionary: &[&[u8]], parse: impl Fn(&[u8]) -> T) {
     let corpus = corpus.as_ref();
     let seconds = setting("OZONE_FUZZ_SECONDS").unwrap_or(5);
@@ -64,10 +66,10 @@ pub fn fuzz<T: Hash>(corpus: impl AsRef<Path>, dictionary: &[&[u8]], parse: impl
 
 fn setting(name: &str) -> Option<u64> {
     let value = std::env::var(name).ok()?;
-    Some(value.parse().unwrap_or_else(|_| panic!("{name}={value}: a number is needed")))
+    Some(value.parse().unwrap_or_else(|_| panic!("{name} must be a number, but is `{value}`")))
 }
 
-/// The files in order of their names, so that a seed repeats.
+/// Reads the corpus files in order of name, so that a seed is reproducible.
 fn read_corpus(folder: &Path) -> Vec<Vec<u8>> {
     let list = || -> std::io::Result<Vec<Vec<u8>>> {
         let mut paths = Vec::new();
@@ -77,8 +79,8 @@ fn read_corpus(folder: &Path) -> Vec<Vec<u8>> {
         paths.sort();
         paths.iter().map(std::fs::read).collect()
     };
-    let inputs = list().unwrap_or_else(|error| panic!("the corpus {}: {error}", folder.display()));
-    assert!(!inputs.is_empty(), "the corpus {} is empty: put at least one good input there", folder.display());
+    let inputs = list().unwrap_or_else(|error| panic!("failed to read the corpus {}: {error}", folder.display()));
+    assert!(!inputs.is_empty(), "the corpus {} is empty: add at least one valid input", folder.display());
     inputs
 }
 
@@ -90,14 +92,14 @@ struct Run<'a, P> {
 }
 
 impl<T: Hash, P: Fn(&[u8]) -> T> Run<'_, P> {
-    /// Parses; whether the outcome is one not seen before.
+    /// Parses an input and returns whether its outcome is new.
     fn check(&mut self, input: &[u8]) -> bool {
-        // Nothing of a panicking call is looked at afterwards.
+        // Asserting unwind safety is sound, because the parser's state is never used after a panic.
         let Ok(outcome) = catch_unwind(AssertUnwindSafe(|| (self.parse)(input))) else {
             let mut hasher = DefaultHasher::new();
             input.hash(&mut hasher);
             panic!(
-                "this input fails (OZONE_FUZZ_SEED={}); to keep it:\nprintf '{}' > {}/{:016x}",
+                "the parser panicked (OZONE_FUZZ_SEED={}); add the input to the corpus with:\nprintf '{}' > {}/{:016x}",
                 self.seed,
                 octal(input),
                 self.corpus.display(),
@@ -110,7 +112,7 @@ impl<T: Hash, P: Fn(&[u8]) -> T> Run<'_, P> {
     }
 }
 
-/// As `printf` of every shell reads it.
+/// Escapes the input as a portable `printf` format string.
 fn octal(input: &[u8]) -> String {
     let mut text = String::new();
     for &byte in input {
@@ -134,11 +136,12 @@ fn octal(input: &[u8]) -> String {
     text
 }
 
-/// Sees to it that a corpus has the samples that a test makes, each in a file named after it; `OZONE_KEEP=1` writes what is new.
+/// Checks that the corpus contains the samples that a test generates, each in a file named after the sample. With
+/// `OZONE_KEEP=1`, writes the samples to the corpus first.
 ///
 /// # Panics
-/// Where one is missing or another; it is named.
-#[expect(clippy::disallowed_methods, reason = "these files are the repository's")]
+/// Panics with the file's name if a sample is missing or differs.
+#[expect(clippy::disallowed_methods, reason = "the corpus is part of the repository")]
 pub fn check_corpus(corpus: impl AsRef<Path>, samples: impl IntoIterator<Item = (String, Vec<u8>)>) {
     let mut names = BTreeMap::new();
     for (name, bytes) in samples {
@@ -146,13 +149,17 @@ pub fn check_corpus(corpus: impl AsRef<Path>, samples: impl IntoIterator<Item = 
         *count += 1;
         let file = corpus.as_ref().join(if *count == 1 { name } else { format!("{name}{count}") });
         if std::env::var_os("OZONE_KEEP").is_some() {
-            std::fs::write(&file, &bytes).expect("the corpus can be written to");
+            std::fs::write(&file, &bytes).expect("failed to write to the corpus");
         }
-        assert!(std::fs::read(&file).is_ok_and(|kept| kept == bytes), "{} is not what the sample is", file.display());
+        assert!(
+            std::fs::read(&file).is_ok_and(|kept| kept == bytes),
+            "{} is missing or differs from the sample; set OZONE_KEEP=1 to write it",
+            file.display()
+        );
     }
 }
 
-/// The name of an enum's variant, by its `Debug` form.
+/// Returns the name of an enum variant, taken from its `Debug` output.
 pub fn variant(value: &impl std::fmt::Debug) -> String {
     format!("{value:?}").split(['(', ' ']).next().unwrap_or_default().to_owned()
 }
@@ -161,7 +168,7 @@ pub fn variant(value: &impl std::fmt::Debug) -> String {
 mod tests {
     use super::*;
 
-    /// A parser with a fault behind two conditions, of which outcomes tell the first.
+    /// A parser with a bug behind two conditions. Meeting the first condition produces a new outcome.
     fn faulty(input: &[u8]) -> u8 {
         if input.len() < 3 || input[0] != b'O' {
             return 0;
@@ -169,17 +176,17 @@ mod tests {
         if input[1] != 0xff {
             return 1;
         }
-        assert!(input[2] != 0, "the fault");
+        assert!(input[2] != 0, "injected bug");
         2
     }
 
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "a corpus is no user's data")]
+    #[expect(clippy::disallowed_methods, reason = "a test corpus is not user data")]
     fn a_fault_is_found_and_its_input_told() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        std::fs::write(folder.path().join("good"), b"Oxx").expect("the temporary folder can be written");
-        let failure = catch_unwind(|| fuzz(&folder, &[], faulty)).expect_err("the fault is found");
-        let message = failure.downcast_ref::<String>().expect("a message");
+        let folder = tempfile::tempdir().expect("failed to create a temporary directory");
+        std::fs::write(folder.path().join("good"), b"Oxx").expect("failed to write the corpus file");
+        let failure = catch_unwind(|| fuzz(&folder, &[], faulty)).expect_err("the fuzzer should find the bug");
+        let message = failure.downcast_ref::<String>().expect("the panic should have a message");
         assert!(message.contains("OZONE_FUZZ_SEED=") && message.contains("printf 'O\\377\\000"), "{message}");
     }
 
@@ -193,6 +200,6 @@ mod tests {
     fn printed_inputs_come_back() {
         let input: Vec<u8> = (0..=255).collect();
         let shell = std::process::Command::new("sh").arg("-c").arg(format!("printf '{}'", octal(&input))).output();
-        assert_eq!(shell.expect("a shell").stdout, input);
+        assert_eq!(shell.expect("failed to run sh").stdout, input);
     }
 }

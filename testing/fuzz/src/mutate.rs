@@ -1,12 +1,13 @@
-//! One small change of an input.
+//! Random mutations of an input.
 
 use rand::Rng;
 use rand::rngs::StdRng;
 
-/// Numbers that break length and sign arithmetic, in 1, 2, 4 or 8 bytes of either byte order.
+/// Boundary values that often break length and sign arithmetic. They are written as 1, 2, 4 or 8 bytes in either byte
+/// order.
 const NUMBERS: [u64; 10] = [0, 1, 0x7f, 0x80, 0xff, 0x7fff, 0xffff, 0x7fff_ffff, 0xffff_ffff, u64::MAX];
 
-/// Changes `input` in one place. `other` is another input, to be spliced with.
+/// Applies one random mutation to `input`. `other` is a second input to splice from.
 pub fn mutate(input: &mut Vec<u8>, other: &[u8], dictionary: &[&[u8]], rng: &mut StdRng) {
     let at = rng.random_range(0..=input.len());
     match rng.random_range(0..9) {

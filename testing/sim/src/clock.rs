@@ -1,4 +1,5 @@
-//! A member's clock: begins anywhere, runs fast or slow, leaps ahead as after a suspension. It never goes back, as boot time does not.
+//! A member's simulated boot clock. It starts at a random value, may run fast or slow, and may jump ahead as after a
+//! suspend. Like a real boot clock, it never goes backward.
 
 use std::time::Duration;
 
@@ -6,10 +7,10 @@ use crate::dice::Dice;
 
 #[derive(Debug)]
 pub(crate) struct Clock {
-    /// What it showed at `since_us` of simulated time.
+    /// The clock's reading at simulated time `since_us`.
     shown_us: u64,
     since_us: u64,
-    /// Its microseconds per 1,000 simulated ones.
+    /// The clock's speed, in microseconds per 1,000 simulated microseconds.
     pace: u64,
 }
 
@@ -22,10 +23,10 @@ impl Clock {
         Duration::from_micros(self.shown_us + (now_us - self.since_us) * self.pace / 1000)
     }
 
-    /// When it will show `time`, at the earliest `now_us`.
+    /// Returns the simulated time, no earlier than `now_us`, at which the clock will read `time`.
     pub(crate) fn when(&self, time: Duration, now_us: u64) -> u64 {
         let ahead = (time.as_micros() as u64).saturating_sub(self.at(now_us).as_micros() as u64);
-        // Rounded up, so that it is not woken a moment too early for ever.
+        // Round up, because a member that wakes just before its deadline would reschedule the same wakeup forever.
         now_us + (ahead * 1000).div_ceil(self.pace) + 1
     }
 

@@ -1,20 +1,20 @@
-//! How a run that failed is told.
+//! The report of a failed run.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// A run that failed, and how to see it again.
+/// A failed run. Its message includes the command that replays it.
 #[derive(Debug, thiserror::Error)]
 #[error("seed {seed}: {what}\nreplay: cargo run -p ozone-sim -- {world} --seed {seed} --trace")]
 pub struct Failure {
-    /// Which simulation.
+    /// The name of the simulation.
     pub world: &'static str,
-    /// The seed.
+    /// The seed of the run.
     pub seed: u64,
-    /// What went wrong.
+    /// A description of the failure.
     pub what: String,
 }
 
-/// Runs `run`; its errors and panics are failures of `seed`.
+/// Calls `run`, and converts its error or panic into a [`Failure`] for `seed`.
 pub(crate) fn caught<T>(world: &'static str, seed: u64, run: impl FnOnce() -> anyhow::Result<T>) -> Result<T, Failure> {
     let failure = |what: String| Failure { world, seed, what };
     match catch_unwind(AssertUnwindSafe(run)) {

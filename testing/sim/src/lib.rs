@@ -1,7 +1,7 @@
-//! Deterministic simulation of replicated groups: seeded faults, invariants, a reference model.
+//! Deterministic simulation of replicated groups, with seeded faults, invariant checks and a reference model.
 //!
-//! Everything that happens in a run, time included, comes from one seed: a run that fails is repeated by its number.
-//! `ozone-sim --seed N` (the binary of this crate) does that.
+//! One seed determines everything in a run, including time, so a failed run can be replayed from its seed. Use this
+//! crate's binary for that: `ozone-sim raft --seed N` or `ozone-sim group --seed N`.
 
 mod clock;
 pub mod dice;

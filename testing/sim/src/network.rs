@@ -1,4 +1,5 @@
-//! The network between members: loses, delays, repeats and reorders messages; links may be cut in one direction.
+//! The simulated network. It drops, delays, duplicates and reorders messages, and its links can be cut in one
+//! direction.
 
 use std::collections::BTreeSet;
 
@@ -6,39 +7,39 @@ use ozone_consensus::core::MemberId;
 
 use crate::dice::Dice;
 
-/// What becomes of messages. Chances are per mille.
+/// The fault rates of the network. Probabilities are per mille.
 #[derive(Clone, Copy, Debug)]
 pub struct Links {
-    /// Chance that a message is lost.
+    /// Probability that a message is dropped.
     pub drop: u64,
-    /// Chance that it comes twice.
+    /// Probability that a message is delivered twice.
     pub duplicate: u64,
-    /// Chance that it comes much later.
+    /// Probability that a message is delayed far longer than usual.
     pub straggle: u64,
-    /// Longest ordinary delay of a message, microseconds.
+    /// Maximum ordinary delay of a message in microseconds.
     pub delay_us_max: u64,
 }
 
 impl Links {
-    /// Draws some; all is well where they are not to be `rough`.
+    /// Chooses random fault rates. If `lossy` is false, messages have only ordinary delays.
     pub(crate) fn draw(dice: &mut Dice, rough: bool) -> Self {
         let at_most = |dice: &mut Dice, max: u64| if rough { dice.below(max) } else { 0 };
         let (drop, duplicate, straggle) = (at_most(dice, 200), at_most(dice, 200), at_most(dice, 100));
         Self { drop, duplicate, straggle, delay_us_max: dice.between(500, 30_000) }
     }
 
-    /// Nothing goes wrong.
+    /// A healthy network.
     pub(crate) const HEALED: Self = Self { drop: 0, duplicate: 0, straggle: 0, delay_us_max: 2_000 };
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Network {
-    /// Links that carry nothing, from whom to whom.
+    /// The links that drop all messages, as (sender, recipient) pairs.
     cut: BTreeSet<(MemberId, MemberId)>,
 }
 
 impl Network {
-    /// When the copies of a message arrive, after now, in microseconds. None, one or two.
+    /// Returns the delay in microseconds of each delivery of a message. A message is delivered zero, one or two times.
     pub(crate) fn carry(&self, from: MemberId, to: MemberId, links: &Links, dice: &mut Dice) -> Vec<u64> {
         if self.cut.contains(&(from, to)) || dice.chance(links.drop) {
             return Vec::new();
@@ -55,12 +56,12 @@ impl Network {
         self.cut.contains(&(from, to))
     }
 
-    /// Messages from `from` to `to` are lost from now on.
+    /// Drops all future messages from `from` to `to`.
     pub(crate) fn cut(&mut self, from: MemberId, to: MemberId) {
         self.cut.insert((from, to));
     }
 
-    /// All links carry messages again.
+    /// Restores all cut links.
     pub(crate) fn heal(&mut self) {
         self.cut.clear();
     }

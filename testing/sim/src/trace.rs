@@ -1,6 +1,6 @@
-//! What happened in a run: its digest, and on demand its text.
+//! The trace of a run's events, kept as a digest and optionally printed.
 
-/// Digest of everything that happened so far; two runs of one seed must have the same.
+/// A digest of all events so far. Two runs with the same seed must have the same digest.
 #[derive(Debug)]
 pub struct Trace {
     digest: u64,
@@ -8,12 +8,12 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// An empty trace; `print` writes each step to standard output.
+    /// Creates an empty trace. If `print` is set, each event is also written to standard output.
     pub fn new(print: bool) -> Self {
         Self { digest: FNV_OFFSET, print }
     }
 
-    /// Something happened at `now_us` (microseconds of simulated time).
+    /// Records an event at `now_us` microseconds of simulated time.
     pub fn note(&mut self, now_us: u64, what: &str, numbers: &[u64]) {
         self.digest = fnv(self.digest, what.as_bytes());
         for number in std::iter::once(&now_us).chain(numbers) {
@@ -24,23 +24,23 @@ impl Trace {
         }
     }
 
-    /// A longer text, made only where it is printed; the digest does not see it.
+    /// Prints additional detail if printing is enabled. The text does not affect the digest.
     pub fn explain(&self, text: impl FnOnce() -> String) {
         if self.print {
             println!("{:>12} {}", "", text());
         }
     }
 
-    /// See [`Trace`].
+    /// Returns the digest of all recorded events.
     pub fn digest(&self) -> u64 {
         self.digest
     }
 }
 
-/// Start value of [`fnv`].
+/// The initial value for [`fnv`].
 pub const FNV_OFFSET: u64 = 0xCBF2_9CE4_8422_2325;
 
-/// FNV-1a: small, and the same everywhere.
+/// Adds `bytes` to an FNV-1a digest. This hash is small and gives the same result on every platform.
 pub fn fnv(digest: u64, bytes: &[u8]) -> u64 {
     bytes.iter().fold(digest, |digest, byte| (digest ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01B3))
 }

@@ -1,8 +1,8 @@
-//! AVX2: 32 products by two look-ups.
+//! The AVX2 kernel, which computes 32 products with two table lookups.
 //!
-//! A product by a known factor is that of the byte's low four bits plus that of its high four. Either has 16 values, which fit a register,
-//! and VPSHUFB looks all bytes up in it at once. (Plank, Greenan and Miller, "Screaming Fast Galois Field Arithmetic Using Intel SIMD
-//! Instructions", FAST 2013.)
+//! The product of a byte and a constant is the sum of the products of the byte's low and high nibbles. Each nibble has
+//! 16 possible products, which fit in a register, and VPSHUFB looks up all bytes at once. See Plank, Greenan and
+//! Miller, "Screaming Fast Galois Field Arithmetic Using Intel SIMD Instructions", FAST 2013.
 
 use std::arch::x86_64::{
     __m256i, _mm256_and_si256, _mm256_loadu_si256, _mm256_set1_epi8, _mm256_setzero_si256, _mm256_shuffle_epi8,
@@ -14,7 +14,8 @@ use super::Strip;
 use crate::field::multiply;
 use crate::matrix::Factors;
 
-/// Products of a factor: with 0 to 15, then with the multiples of 16. Both are there twice, for VPSHUFB looks up in each half of a register.
+/// The products of one coefficient with all low nibbles, followed by those with all high nibbles. Each set is stored
+/// twice, because VPSHUFB performs separate lookups in each half of a register.
 type Table = Strip;
 
 static TABLES: [Table; 256] = {
@@ -28,7 +29,7 @@ static TABLES: [Table; 256] = {
     tables
 };
 
-/// [`super::Kernel::combine`] for whole strips.
+/// Implements [`super::Kernel::combine`] for whole strips.
 #[target_feature(enable = "avx2")]
 pub(super) fn combine<const N: usize>(
     mut outputs: [&mut [Strip]; N],
@@ -70,19 +71,19 @@ fn products([of_low, of_high]: [__m256i; 2], bytes: __m256i) -> __m256i {
 
 #[target_feature(enable = "avx2")]
 #[inline]
-#[expect(unsafe_code, reason = "there is no safe load of a vector")]
+#[expect(unsafe_code, reason = "SIMD loads have no safe API")]
 fn load(from: &Strip) -> [__m256i; 2] {
     let from: *const __m256i = from.as_ptr().cast();
-    // SAFETY: they read 32 bytes each, from any address; there are 64 at `from`.
+    // SAFETY: Each load reads 32 bytes and needs no alignment, and `from` points to 64 bytes.
     unsafe { [_mm256_loadu_si256(from), _mm256_loadu_si256(from.add(1))] }
 }
 
 #[target_feature(enable = "avx2")]
 #[inline]
-#[expect(unsafe_code, reason = "there is no safe store of a vector")]
+#[expect(unsafe_code, reason = "SIMD stores have no safe API")]
 fn store(to: &mut Strip, [first, second]: [__m256i; 2]) {
     let to: *mut __m256i = to.as_mut_ptr().cast();
-    // SAFETY: they write 32 bytes each, to any address; there are 64 at `to`, and they are ours alone.
+    // SAFETY: Each store writes 32 bytes and needs no alignment, and `to` points to 64 exclusively borrowed bytes.
     unsafe {
         _mm256_storeu_si256(to, first);
         _mm256_storeu_si256(to.add(1), second);

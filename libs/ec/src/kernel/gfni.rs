@@ -1,7 +1,8 @@
-//! GFNI with AVX-512: 64 products by one instruction.
+//! The GFNI kernel for AVX-512, which computes 64 products with one instruction.
 //!
-//! VGF2P8AFFINEQB multiplies bytes, as vectors of eight bits, by a matrix. A product by a known factor is just that: each bit of the other
-//! byte adds what it gives alone. (VGF2P8MULB multiplies directly, but modulo the polynomial of AES, which is not ours.)
+//! VGF2P8AFFINEQB multiplies each byte, as a vector of eight bits, by a bit matrix. Multiplication by a constant is
+//! linear in the bits of the other operand, so it can be expressed as such a matrix. VGF2P8MULB would multiply
+//! directly, but uses the AES polynomial instead of this field's.
 
 use std::arch::x86_64::{
     __m512i, _mm512_gf2p8affine_epi64_epi8, _mm512_loadu_si512, _mm512_set1_epi64, _mm512_setzero_si512,
@@ -13,7 +14,8 @@ use super::Strip;
 use crate::field::multiply;
 use crate::matrix::Factors;
 
-/// The matrix of each factor. Its highest byte tells which bits make up bit 0 of the product, its lowest those of bit 7.
+/// The bit matrix of each coefficient. The highest byte selects the input bits that form bit 0 of the product, and the
+/// lowest byte those that form bit 7.
 static MATRICES: [i64; 256] = {
     let mut matrices = [0; 256];
     let mut at = 0;
@@ -26,7 +28,7 @@ static MATRICES: [i64; 256] = {
     matrices
 };
 
-/// [`super::Kernel::combine`] for whole strips.
+/// Implements [`super::Kernel::combine`] for whole strips.
 #[target_feature(enable = "avx512f,gfni")]
 pub(super) fn combine<const N: usize>(
     mut outputs: [&mut [Strip]; N],
@@ -58,16 +60,16 @@ pub(super) fn combine<const N: usize>(
 
 #[target_feature(enable = "avx512f")]
 #[inline]
-#[expect(unsafe_code, reason = "there is no safe load of a vector")]
+#[expect(unsafe_code, reason = "SIMD loads have no safe API")]
 fn load(from: &Strip) -> __m512i {
-    // SAFETY: it reads 64 bytes, from any address; `from` has as many.
+    // SAFETY: The load reads 64 bytes and needs no alignment, and `from` is 64 bytes long.
     unsafe { _mm512_loadu_si512(from.as_ptr().cast()) }
 }
 
 #[target_feature(enable = "avx512f")]
 #[inline]
-#[expect(unsafe_code, reason = "there is no safe store of a vector")]
+#[expect(unsafe_code, reason = "SIMD stores have no safe API")]
 fn store(to: &mut Strip, bytes: __m512i) {
-    // SAFETY: it writes 64 bytes, to any address; `to` has as many, and they are ours alone.
+    // SAFETY: The store writes 64 bytes and needs no alignment, and `to` is 64 exclusively borrowed bytes.
     unsafe { _mm512_storeu_si512(to.as_mut_ptr().cast(), bytes) }
 }

@@ -1,10 +1,11 @@
-//! Sums of products over whole shards, by the fastest instructions that the processor has.
+//! Computes linear combinations of whole shards with the fastest instructions that the processor supports.
 //!
-//! Each kernel reads a strip of every input and keeps the sums for all outputs in registers meanwhile: data is read once, however many
-//! parities there are. Kernels see whole strips only; what a shard's length leaves over is copied into one.
+//! A kernel reads one strip of every input and accumulates all outputs in registers, so it reads the data once
+//! regardless of the number of parity shards. Kernels process only whole strips. The tail of a shard is copied into a
+//! zero-padded strip.
 //!
-//! Kernels of vectors call no closures that use vectors: functions of the standard library are compiled for any processor, and one that a
-//! closure is given to does not take it in. That took twice the time.
+//! The SIMD kernels do not use SIMD instructions in closures. Standard library functions are compiled without the
+//! target features and cannot inline such a closure, which doubles the run time.
 
 #[cfg(target_arch = "x86_64")]
 mod avx2;
@@ -17,13 +18,14 @@ use std::slice::{from_mut, from_ref};
 
 use crate::matrix::Factors;
 
-/// Bytes that a kernel takes of each shard at a time.
+/// Number of bytes of each shard that a kernel processes at a time.
 const STRIP: usize = 64;
 type Strip = [u8; STRIP];
 
-/// A set of instructions to compute with.
+/// An implementation of the field arithmetic for one instruction set.
 ///
-/// Invariant: there is no `Kernel` of instructions that this processor lacks, for only [`Kernel::available`] makes any.
+/// Invariant: this processor supports the instructions of every `Kernel` value, because only [`Kernel::available`]
+/// creates one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Kernel(Instructions);
 
@@ -37,7 +39,7 @@ enum Instructions {
 }
 
 impl Kernel {
-    /// Those that this processor can run, the fastest first.
+    /// Returns the kernels that this processor supports, fastest first.
     pub fn available() -> impl Iterator<Item = Self> {
         let all = [
             #[cfg(target_arch = "x86_64")]
@@ -49,19 +51,21 @@ impl Kernel {
         all.into_iter().filter(|(_, runs)| *runs).map(|(instructions, _)| Self(instructions))
     }
 
-    /// The fastest.
+    /// Returns the fastest supported kernel.
     pub(crate) fn best() -> Self {
-        Self::available().next().expect("the portable one runs everywhere")
+        Self::available().next().expect("the portable kernel is always available")
     }
 
-    /// Makes each output the sum of all inputs, each multiplied by its factor for that output; with `add`, and of what the output held.
+    /// Sets each output to the sum of all inputs, each multiplied by its coefficient for that output. If `accumulate`
+    /// is set, adds that sum to the output instead.
     ///
-    /// All inputs and outputs are equally long. There are `factors` for each input, and at most four outputs.
+    /// All inputs and outputs must have the same length. There must be one set of coefficients per input, and at most
+    /// four outputs.
     pub(crate) fn combine(self, factors: &[Factors], inputs: &[&[u8]], outputs: &mut [&mut [u8]], add: bool) {
         let length = inputs[0].len();
-        assert_eq!(factors.len(), inputs.len(), "each input has its factors");
-        assert!(inputs.iter().all(|input| input.len() == length), "inputs are equally long");
-        assert!(outputs.iter().all(|output| output.len() == length), "outputs are as long as inputs");
+        assert_eq!(factors.len(), inputs.len(), "each input needs coefficients");
+        assert!(inputs.iter().all(|input| input.len() == length), "all inputs must have the same length");
+        assert!(outputs.iter().all(|output| output.len() == length), "outputs must be as long as inputs");
         match outputs {
             [] => {}
             [a] => self.combine_into([a], factors, inputs, add),
@@ -100,10 +104,7 @@ impl Kernel {
         }
     }
 
-    #[cfg_attr(
-        target_arch = "x86_64",
-        expect(unsafe_code, reason = "what the processor has is known at run time only")
-    )]
+    #[cfg_attr(target_arch = "x86_64", expect(unsafe_code, reason = "CPU features are detected at run time"))]
     fn combine_strips<const N: usize>(
         self,
         outputs: [&mut [Strip]; N],
@@ -113,10 +114,11 @@ impl Kernel {
     ) {
         match self.0 {
             #[cfg(target_arch = "x86_64")]
-            // SAFETY: the function needs AVX-512F and GFNI and nothing else. The processor has them, or there would be no such `Kernel`.
+            // SAFETY: The function requires only AVX-512F and GFNI. This `Kernel` exists only if the processor supports
+            // both.
             Instructions::Gfni => unsafe { gfni::combine(outputs, factors, inputs, add) },
             #[cfg(target_arch = "x86_64")]
-            // SAFETY: the function needs AVX2 and nothing else. The processor has it, or there would be no such `Kernel`.
+            // SAFETY: The function requires only AVX2. This `Kernel` exists only if the processor supports it.
             Instructions::Avx2 => unsafe { avx2::combine(outputs, factors, inputs, add) },
             Instructions::Portable => portable::combine(outputs, factors, inputs, add),
         }
@@ -144,7 +146,7 @@ mod tests {
     use super::*;
     use crate::field::multiply_plainly;
 
-    /// What stands around a shard in memory, and must stay.
+    /// Number of guard bytes around each shard, which a kernel must not modify.
     const MARGIN: usize = 70;
 
     proptest! {
@@ -157,7 +159,7 @@ mod tests {
         ) {
             let mut random = StdRng::seed_from_u64(seed);
             let factors: Vec<Factors> = (0..inputs).map(|_| random.random()).collect();
-            // Each shard begins at another address, seldom one that suits a vector.
+            // Each shard starts at a random offset, so most are unaligned.
             let mut shards = |count| -> Vec<(usize, Vec<u8>)> {
                 let mut shard = |_| {
                     let mut memory = vec![0; length + 2 * MARGIN];

@@ -1,4 +1,5 @@
-//! Any processor: the products of a byte for all outputs by one look-up. About 2 GB/s, a tenth of what vectors reach.
+//! The portable kernel, which computes a byte's products for all outputs with one table lookup. It reaches about 2
+//! GB/s, a tenth of the speed of the SIMD kernels.
 
 use std::array::from_fn;
 
@@ -6,10 +7,10 @@ use super::{STRIP, Strip};
 use crate::field::multiply;
 use crate::matrix::Factors;
 
-/// By byte, its products with an input's factors: that for output `i` in byte `i`, the lowest first.
+/// Maps a byte to its products with one input's coefficients. The product for output `i` is in little-endian byte `i`.
 type Table = [u32; 256];
 
-/// [`super::Kernel::combine`] for whole strips.
+/// Implements [`super::Kernel::combine`] for whole strips.
 pub(super) fn combine<const N: usize>(
     mut outputs: [&mut [Strip]; N],
     factors: &[Factors],
@@ -34,7 +35,7 @@ pub(super) fn combine<const N: usize>(
 fn table(factors: &Factors) -> Table {
     let mut table = [0; 256];
     for bit in 0..8 {
-        // What the bit adds to the products of all bytes below it.
+        // Multiplication is linear, so setting this bit adds the same products to the entry of every smaller byte.
         let products = u32::from_le_bytes(factors.map(|factor| multiply(factor, 1 << bit)));
         let (below, above) = table.split_at_mut(1 << bit);
         for (sum, rest) in above.iter_mut().zip(below) {

@@ -1,4 +1,4 @@
-//! Runs the simulator: one seed with its trace, or many seeds until one fails.
+//! The simulator's command line. It replays one seed with a trace, or runs many seeds until one fails.
 
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -6,17 +6,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use clap::{Parser, ValueEnum};
 use ozone_sim::{Failure, group, raft};
 
-/// What is simulated.
+/// The simulation to run.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum World {
-    /// The protocol alone.
+    /// Simulate only the Raft core.
     Raft,
-    /// Whole members with their logs and stores, and clients.
+    /// Simulate complete members with their logs, stores and clients.
     Group,
 }
 
 impl World {
-    /// Runs a seed; what it did, as text.
+    /// Runs one seed and returns its formatted report.
     fn check(self, seed: u64, print: bool) -> Result<String, Failure> {
         match self {
             Self::Raft => raft::check(seed, print).map(|report| format!("{report:?}")),
@@ -25,21 +25,21 @@ impl World {
     }
 }
 
-/// Simulates replicated groups under faults drawn from a seed.
+/// Simulate replicated groups under faults generated from a seed.
 #[derive(Parser)]
 struct Options {
-    /// What to simulate.
+    /// Select the simulation to run.
     world: World,
-    /// First seed.
+    /// Start with this seed.
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// How many seeds, one after the other.
+    /// Run this many consecutive seeds.
     #[arg(long, default_value_t = 1)]
     count: u64,
-    /// Prints everything that happens.
+    /// Print every event.
     #[arg(long)]
     trace: bool,
-    /// How many seeds run at a time.
+    /// Run this many seeds in parallel.
     #[arg(long, default_value_t = 1)]
     threads: u64,
 }
@@ -71,6 +71,6 @@ fn main() -> ExitCode {
     if failed.load(Ordering::SeqCst) {
         return ExitCode::FAILURE;
     }
-    println!("{} seeds from {} on hold", options.count, options.seed);
+    println!("{} seeds passed, starting at seed {}", options.count, options.seed);
     ExitCode::SUCCESS
 }

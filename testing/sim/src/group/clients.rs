@@ -1,4 +1,5 @@
-//! Clients: each has one operation at a time and repeats it under its number, at any member, until it is answered.
+//! Simulated clients. Each client runs one operation at a time, and retries it with the same sequence number on any
+//! member until it gets a response.
 
 use anyhow::Result;
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use super::role::{Command, Reply, look};
 use super::world::{Event, World};
 
 const REGISTERS: u64 = 4;
-/// How long a client waits for an answer before it asks somebody else.
+/// How long a client waits for a response before it retries.
 const PATIENCE_US: u64 = 700_000;
 
 #[derive(Clone, Copy, Debug)]
@@ -27,13 +28,13 @@ enum Waiting {
     Read(Answer<()>),
 }
 
-/// An operation under way.
+/// An in-flight operation.
 struct Doing {
     operation: Operation,
     floor: u64,
-    /// Where it was asked last, and in which life of that member.
+    /// The latest attempt: the member that received it, that member's incarnation, and the pending response.
     asked: Option<(MemberId, u64, Waiting)>,
-    /// Until when an answer is waited for.
+    /// The time at which the latest attempt times out.
     until_us: u64,
 }
 
@@ -48,7 +49,7 @@ impl World {
         Client { id: ClientId::fresh(1_700_000_000_000, &*self.rng), sequence: 0, doing: None }
     }
 
-    /// A client begins something, or asks again for what it did not get.
+    /// Makes a client start a new operation, or retry its current one if the last attempt failed or timed out.
     pub(super) fn client(&mut self, number: usize) -> Result<()> {
         let again = self.dice.between(1_000, self.client_us_max);
         self.after(again, Event::Client(number));
@@ -63,7 +64,7 @@ impl World {
             client.sequence += 1;
             client.doing = Some(Doing { operation, floor, asked: None, until_us: 0 });
         }
-        // Mostly the leader, as clients learn; now and then anybody, as clients err.
+        // Real clients usually know the leader, but sometimes contact the wrong member.
         let leaders = self.leaders();
         let whom = if leaders.is_empty() || self.dice.chance(300) { self.running() } else { leaders };
         let Some(id) = self.dice.pick(&whom) else { return Ok(()) };
@@ -85,7 +86,7 @@ impl World {
         let value = self.values;
         match self.dice.below(10) {
             0..4 => Operation::Change(Command::Put { register, value }),
-            // What it expects is what somebody wrote lately, if it is lucky.
+            // Expect a recently issued value, so that the swap sometimes succeeds.
             4..7 => {
                 let expected = value - self.dice.below(value.min(6) + 1);
                 Operation::Change(Command::Swap { register, expected, value })
@@ -94,7 +95,7 @@ impl World {
         }
     }
 
-    /// Takes the answers that a member gave.
+    /// Collects the responses that a member has sent to clients, and adds them to the history.
     pub(super) fn take_answers(&mut self, id: MemberId) -> Result<()> {
         for number in 0..self.clients.len() {
             let Some(doing) = &mut self.clients[number].doing else { continue };
@@ -110,7 +111,7 @@ impl World {
             let answer = match answer {
                 Ok(answer) => answer,
                 Err(tokio::sync::oneshot::error::TryRecvError::Empty) if *life == node.life => continue,
-                // The member is gone: nobody knows whether it had effect.
+                // The member has crashed, so the outcome is unknown and the client must retry.
                 Err(_) => {
                     doing.asked = None;
                     continue;
@@ -121,7 +122,7 @@ impl World {
                 Err(error) => {
                     let passes =
                         [ErrorCode::NotLeader, ErrorCode::Unavailable, ErrorCode::Overloaded, ErrorCode::DiskFull];
-                    anyhow::ensure!(passes.contains(&error.code), "a client was refused for good: {error}");
+                    anyhow::ensure!(passes.contains(&error.code), "a client received a non-retryable error: {error}");
                     doing.asked = None;
                     continue;
                 }
@@ -130,7 +131,7 @@ impl World {
             let ended = match (operation, reply) {
                 (Operation::Change(command), Some(reply)) => {
                     let (Command::Put { register, value } | Command::Swap { register, value, .. }) = command;
-                    let reply = Reply::decode(&reply).ok_or_else(|| anyhow::anyhow!("an answer does not read"))?;
+                    let reply = Reply::decode(&reply).ok_or_else(|| anyhow::anyhow!("failed to decode a response"))?;
                     let wrote = reply.wrote.then_some(value);
                     Ended { register, wrote, place: reply.place, found: reply.found }
                 }
@@ -139,7 +140,7 @@ impl World {
                     let (found, place) = look(&*member.store(), register)?;
                     Ended { register, wrote: None, place, found }
                 }
-                _ => anyhow::bail!("the answer to {operation:?} is another's"),
+                _ => anyhow::bail!("the response to {operation:?} has the wrong type"),
             };
             self.trace.note(self.now_us, "answered", &[number as u64, ended.place, ended.found, id.0]);
             self.history.end(floor, ended)?;

@@ -1,11 +1,11 @@
-//! What goes wrong, and what admins do meanwhile.
+//! Fault injection and concurrent admin operations.
 
 use anyhow::Result;
 use ozone_consensus::core::{Change, MemberId};
 
 use super::world::{Event, World};
 
-/// LIMIT: members ever made in a run.
+/// LIMIT: Maximum number of members created during one run.
 const NODES_MAX: usize = 8;
 
 impl World {
@@ -20,7 +20,7 @@ impl World {
             50..65 => self.network.heal(),
             65..69 => self.change_clock(id),
             69..72 => self.pause(id),
-            // The disk fails in the middle of what the member does next: between any two of its durable effects.
+            // Fail one of the member's next writes or syncs, so that a crash can occur between any two durable steps.
             72..85 => {
                 let after = self.dice.below(20);
                 let faults = &self.nodes[&id].disk.faults;
@@ -30,7 +30,7 @@ impl World {
                 let voters: Vec<MemberId> =
                     self.members(id).into_iter().filter(|(_, voter)| *voter).map(|(id, _)| id).collect();
                 if let (Some(to), Some(member)) = (self.dice.pick(&voters), &self.nodes[&id].member) {
-                    // Whether it does is seen by who leads afterwards.
+                    // Ignore the response, because the outcome shows in which member becomes leader.
                     let _asked = member.transfer_leadership(to);
                     self.turn(id)?;
                 }
@@ -53,7 +53,7 @@ impl World {
         self.trace.note(self.now_us, "cut off", &[id.0, u64::from(hears), u64::from(speaks)]);
     }
 
-    /// The process stands still, as under SIGSTOP; time goes on.
+    /// Pauses the member's process, as SIGSTOP would, while time continues.
     fn pause(&mut self, id: MemberId) {
         let pause = self.dice.between(100_000, 3_000_000);
         let until = self.now_us + pause;
@@ -72,7 +72,7 @@ impl World {
         }
     }
 
-    /// Members as `id` sees them, and whether they vote.
+    /// Returns the membership as member `id` sees it, with a flag that is true for voters.
     fn members(&self, id: MemberId) -> Vec<(MemberId, bool)> {
         let members = self.nodes[&id].member.as_ref().map(|member| member.members().members);
         members.into_iter().flatten().map(|member| (member.id, member.voter)).collect()
@@ -90,7 +90,8 @@ impl World {
         self.change(leader, Change::Remove(gone))
     }
 
-    /// An admin brings the group to its size again: adds members and has them vote once they have caught up.
+    /// Acts as an admin that restores the group to its target size, by adding learners and promoting them once they
+    /// have caught up.
     pub(super) fn administer(&mut self) -> Result<()> {
         self.after(200_000, Event::Admin);
         let Some(leader) = self.dice.pick(&self.leaders()) else { return Ok(()) };
@@ -112,11 +113,12 @@ impl World {
 
     fn change(&mut self, leader: MemberId, change: Change) -> Result<()> {
         if let Change::AddLearner(member) = change {
-            // An id is added once: asked again where nobody knows whether it was.
+            // Each ID joins only once. It counts as used only when it appears in the membership, so a request with an
+            // unknown outcome is retried.
             self.used.extend(self.members(leader).iter().any(|(id, _)| *id == member).then_some(member));
         }
         if let Some(member) = &self.nodes[&leader].member {
-            // What came of it is seen the next time.
+            // Ignore the response, because the next admin step observes the outcome.
             let _asked = member.change_members(change);
         }
         self.turn(leader)

@@ -1,7 +1,8 @@
-//! What clients were answered, held against the journal of what had effect.
+//! Checks the clients' responses for linearizability against the journal of applied writes.
 //!
-//! Every operation has a place in one order: a change its number, what only looked the number of the last change it saw. A history is linearizable if
-//! each operation's answer is that of its place, and no place lies before that of an operation that had ended before it began.
+//! Every operation has a position in one total order. A write's position is its sequence number, and a read's position
+//! is the sequence number of the last write that it saw. A history is linearizable if each response matches the state
+//! at its position, and no operation is positioned before one that completed before it started.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,22 +11,22 @@ use anyhow::{Context, Result, ensure};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ended {
     pub register: u8,
-    /// What was written; `None` where it only looked.
+    /// The value that was written, or `None` if the operation only read.
     pub wrote: Option<u64>,
     pub place: u64,
-    /// What the register held before.
+    /// The register's value before the operation.
     pub found: u64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct History {
-    /// The last place at which an operation has ended.
+    /// The highest position of any completed operation.
     floor: u64,
     ended: Vec<Ended>,
 }
 
 impl History {
-    /// What an operation that begins now must not fall behind.
+    /// Returns the lowest position that an operation starting now may observe.
     pub fn floor(&self) -> u64 {
         self.floor
     }
@@ -34,31 +35,31 @@ impl History {
         self.ended.len()
     }
 
-    /// An operation that began at `floor` was answered.
+    /// Records the completion of an operation. `floor` is the value of [`History::floor`] when the operation started.
     pub fn end(&mut self, floor: u64, ended: Ended) -> Result<()> {
         let in_order = if ended.wrote.is_some() { ended.place > floor } else { ended.place >= floor };
-        ensure!(in_order, "{ended:?} falls behind {floor}, where something had ended before it began");
+        ensure!(in_order, "{ended:?} is ordered before position {floor}, which completed before it started");
         self.floor = self.floor.max(ended.place);
         self.ended.push(ended);
         Ok(())
     }
 
-    /// Holds all answers against the changes that had effect.
+    /// Checks all responses against the journal of applied writes.
     pub fn check(&self, journal: &BTreeMap<u64, (u8, u64)>) -> Result<()> {
         let values: BTreeSet<u64> = journal.values().map(|(_, value)| *value).collect();
-        ensure!(values.len() == journal.len(), "a call had effect twice");
+        ensure!(values.len() == journal.len(), "a call was applied twice");
         let numbers = journal.keys().copied();
-        ensure!(numbers.eq(1..=journal.len() as u64), "numbers of changes have gaps: {:?}", journal.keys());
+        ensure!(numbers.eq(1..=journal.len() as u64), "sequence numbers have gaps: {:?}", journal.keys());
         for ended in &self.ended {
-            // What the register held right after `place`, or right before a change at `place`.
+            // A read observes the value just after its position, and a write observes the value just before its
+            // position.
             let end = if ended.wrote.is_some() { ended.place } else { ended.place + 1 };
             let before = journal.range(..end).rev().find(|(_, (register, _))| *register == ended.register);
             let held = before.map_or(0, |(_, (_, value))| *value);
-            ensure!(ended.found == held, "{ended:?}, but the register held {held}");
+            ensure!(ended.found == held, "{ended:?}, but the register contained {held}");
             if let Some(value) = ended.wrote {
-                let at =
-                    journal.get(&ended.place).with_context(|| format!("{ended:?} was acknowledged and is gone"))?;
-                ensure!(*at == (ended.register, value), "{ended:?} was acknowledged, but there is {at:?}");
+                let at = journal.get(&ended.place).with_context(|| format!("{ended:?} was acknowledged but lost"))?;
+                ensure!(*at == (ended.register, value), "{ended:?} was acknowledged, but the journal has {at:?}");
             }
         }
         Ok(())
@@ -77,7 +78,7 @@ mod tests {
         Ended { register: 1, wrote: None, place, found }
     }
 
-    /// Whether the answers pass, each begun when all before it had ended.
+    /// Returns whether the history is accepted if each operation starts after the previous one has completed.
     fn passes(answers: &[Ended], journal: &[(u8, u64)]) -> bool {
         let mut history = History::default();
         let ended = answers.iter().all(|ended| history.end(history.floor(), *ended).is_ok());
@@ -88,11 +89,11 @@ mod tests {
     #[test]
     fn the_judge_knows_right_from_wrong() {
         assert!(passes(&[wrote(1, 7, 0), saw(1, 7), wrote(2, 8, 7), saw(3, 8)], &[(1, 7), (1, 8), (2, 9)]));
-        assert!(!passes(&[wrote(1, 7, 0), saw(0, 0)], &[(1, 7)]), "a read that goes back");
+        assert!(!passes(&[wrote(1, 7, 0), saw(0, 0)], &[(1, 7)]), "a read that misses a completed write");
         assert!(!passes(&[wrote(1, 7, 0)], &[]), "a lost write");
-        assert!(!passes(&[wrote(1, 7, 0)], &[(1, 8)]), "another's write in its place");
+        assert!(!passes(&[wrote(1, 7, 0)], &[(1, 8)]), "a different write at the same position");
         assert!(!passes(&[saw(1, 0)], &[(1, 7)]), "a stale value");
-        assert!(!passes(&[], &[(1, 7), (1, 7)]), "one call, two effects");
-        assert!(!passes(&[wrote(2, 8, 0)], &[(1, 7), (1, 8)]), "a wrong value before");
+        assert!(!passes(&[], &[(1, 7), (1, 7)]), "a call applied twice");
+        assert!(!passes(&[wrote(2, 8, 0)], &[(1, 7), (1, 8)]), "a wrong previous value");
     }
 }

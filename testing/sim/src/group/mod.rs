@@ -1,12 +1,14 @@
-//! Whole members of `ozone_consensus::group`, as they run in production, on simulated clocks, disks, stores and networks.
+//! Simulates complete `ozone_consensus::group` members, running the production code on simulated clocks, disks, stores
+//! and networks.
 //!
 //! ```text
-//!  clients ──calls under their numbers, repeated until answered──▶ members ◀──messages, snapshots──▶ members
-//!     │                                                              │ rows of a small role (`role.rs`), with a journal of all that had effect
-//!     └────────────── what they were answered ──▶ history ◀──────────┘
+//!  clients ──numbered calls, retried until they get a response───▶ members ◀──messages, snapshots──▶ members
+//!     │                                                              │ registers and a journal (`role.rs`)
+//!     └──────────────────────────── responses ──▶ history ◀──────────┘
 //! ```
-//! Beyond what [`crate::raft`] checks of the protocol, this runs execution on the leader, the overlay and its end, void entries, kept answers, the log's files,
-//! snapshots that are fetched and installed, and starts from what a power failure left.
+//! In addition to the protocol that [`crate::raft`] checks, this simulation covers execution on the leader, building
+//! and discarding the overlay, void entries, the retry cache, the log files, fetching and installing snapshots, and
+//! recovery after a power loss.
 
 mod clients;
 mod faults;

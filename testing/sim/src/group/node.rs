@@ -1,4 +1,4 @@
-//! A member's machine: disk, stores and clock, which outlive the process that runs on them, and the way to others.
+//! A member's simulated machine: the disk, stores and clock that outlive its process, and its transport.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -20,10 +20,11 @@ use crate::clock::Clock;
 use crate::dice::Dice;
 
 const FOLDER: &str = "/group";
-/// When simulated time begins, UTC.
+/// The UTC time in milliseconds at which simulated time starts.
 pub(super) const EPOCH_MS: u64 = 1_700_000_000_000;
 
-/// Opens stores in memory. Those in use lose at a crash what was not flushed; others are opened anew from their files each time.
+/// Opens in-memory stores. A member's live store loses its unflushed writes in a crash. Other stores, such as
+/// snapshots, are loaded from their files on every open.
 struct Stores {
     disk: MemDisk,
     in_use: Mutex<BTreeMap<PathBuf, MemStore>>,
@@ -54,7 +55,7 @@ impl OpenStore for Stores {
     }
 }
 
-/// What a member sends, until the world carries it.
+/// A member's outgoing messages and snapshot fetches, queued until the simulator processes them.
 #[derive(Default)]
 pub(super) struct Post {
     pub envelopes: Mutex<Vec<Envelope>>,
@@ -67,7 +68,7 @@ pub(super) struct Fetch {
     pub done: Fetched,
 }
 
-/// The way to the others, and whether members exchange reports in this run.
+/// A member's transport: its outbox, and whether members exchange reports in this run.
 struct Way(Arc<Post>, bool);
 
 impl Transport for Way {
@@ -96,11 +97,11 @@ pub(super) struct Node {
     pub shown: Arc<ManualClock>,
     env: Env,
     pub post: Arc<Post>,
-    /// Counts starts.
+    /// Number of times that the process has started.
     pub life: u64,
     pub member: Option<Stepped<Registers>>,
     pub wake_at: Option<u64>,
-    /// Its process stands still until then, and does not know it.
+    /// The simulated time until which the process is paused. The process does not notice the pause.
     pub paused_until: u64,
 }
 
@@ -118,14 +119,14 @@ impl Node {
         node
     }
 
-    /// Its clock shows what time it is.
+    /// Advances the clock that the member reads to match the simulated time.
     pub fn tell_time(&self, now_us: u64) {
         use ozone_common::env::Clock as _;
         let (now, shown) = (self.clock.at(now_us), self.shown.boot());
         self.shown.advance(now.saturating_sub(shown).as_millis() as u64);
     }
 
-    /// Starts the process on what is there.
+    /// Starts the process on the machine's current disk contents.
     pub fn start(&mut self, founder: MemberId, limits: Limits, has_reports: bool) -> Result<(), StopReason> {
         let config = GroupConfig {
             name: "sim",
@@ -146,7 +147,7 @@ impl Node {
         Ok(())
     }
 
-    /// The machine loses power.
+    /// Simulates a power loss.
     pub fn crash(&mut self, rng: &dyn Rng) {
         self.member = None;
         self.disk.faults.clear();
@@ -157,7 +158,7 @@ impl Node {
     }
 }
 
-/// Limits that bring about snapshots, cuts and full batches within a short run.
+/// Returns random limits that are small enough to cause snapshots, log compaction and full batches in a short run.
 pub(super) fn limits(dice: &mut Dice) -> Limits {
     Limits {
         queue_max: 64,

@@ -1,4 +1,4 @@
-//! The reports that members exchange, jumps of one member's wall clock, and what must hold for the group's time.
+//! Simulates the exchange of reports between members and jumps of one member's wall clock, and checks the group's time.
 
 use anyhow::{Result, ensure};
 use ozone_common::env::Clock;
@@ -9,7 +9,7 @@ use super::world::{Event, World};
 
 const INTERVAL_US: u64 = 300_000;
 const DAY_MS: i64 = 86_400_000;
-/// How far a group's time may be from the simulated time, given that clocks run at different speeds.
+/// Maximum allowed difference between the group's time and simulated time, given that clocks run at different speeds.
 const ERROR_MAX_MS: u64 = 120_000;
 
 impl World {
@@ -25,7 +25,10 @@ impl World {
             if self.nodes[from].member.as_ref().is_some_and(|member| member.state().leader) {
                 let (time, real_ms) = (status.time, EPOCH_MS + now_us / 1000);
                 ensure!(time.expiry_ms <= real_ms + ERROR_MAX_MS, "leader {from} expires data early: {time:?}");
-                ensure!(time.now_ms + ERROR_MAX_MS >= real_ms, "leader {from} dates changes in the past: {time:?}");
+                ensure!(
+                    time.now_ms + ERROR_MAX_MS >= real_ms,
+                    "leader {from} stamps commands too far in the past: {time:?}"
+                );
                 self.is_misdated = time.now_ms > real_ms + ERROR_MAX_MS;
             }
             for to in running.iter().filter(|to| *to != from && !self.network.is_cut(*from, **to)) {
@@ -40,7 +43,8 @@ impl World {
         running.into_iter().try_for_each(|id| self.turn(id))
     }
 
-    /// Corrects the wrong wall clock, or makes one wrong. At most one is wrong, and none while the group is founded.
+    /// Corrects the wrong wall clock if there is one, and otherwise may make one wrong. At most one clock is wrong at a
+    /// time, and none while the group is being founded.
     fn jump_clock(&mut self) {
         let shift = |world: &Self, id: MemberId, by_ms: i64| {
             let clock = &world.nodes[&id].shown;

@@ -1,4 +1,4 @@
-//! A small role: registers by name, and a journal of every change in the order in which they had effect.
+//! A minimal state machine: numbered registers, and a journal of all writes in the order in which they were applied.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -9,20 +9,21 @@ use ozone_kvstore::{Batch, Direction, Read, Result, Table, TableOptions};
 
 const REGISTERS: Table = Table("register");
 const JOURNAL: Table = Table("journal");
-/// The row of [`REGISTERS`] that holds the number of the last change.
+/// The key in [`REGISTERS`] that stores the sequence number of the last write.
 const LAST: &[u8] = b"last";
 
-/// The role's tables.
+/// The state machine's tables.
 pub(super) const TABLES: [(Table, TableOptions); 2] = [(REGISTERS, TableOptions::Rows), (JOURNAL, TableOptions::Rows)];
 
-/// Values are never used twice, so a value names the call that wrote it. 0 is a register that was never written.
+/// A write to a register. Values are unique, so a value identifies the call that wrote it. A register that was never
+/// written contains 0.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Command {
     Put {
         register: u8,
         value: u64,
     },
-    /// Writes where the register holds `expected`.
+    /// Writes `value` only if the register contains `expected`.
     Swap {
         register: u8,
         expected: u64,
@@ -30,13 +31,13 @@ pub(super) enum Command {
     },
 }
 
-/// What a command answers.
+/// The response to a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Reply {
     pub wrote: bool,
-    /// Number of the change, or of the last one before where there was none.
+    /// The sequence number of this write, or of the previous write if the command wrote nothing.
     pub place: u64,
-    /// What the register held before.
+    /// The register's value before the command.
     pub found: u64,
 }
 
@@ -58,12 +59,12 @@ fn number(view: &dyn Read, key: &[u8]) -> Result<u64> {
     Ok(row.and_then(|row| row[..].try_into().ok()).map_or(0, u64::from_be_bytes))
 }
 
-/// A register, and the number of the last change of all.
+/// Returns a register's value and the sequence number of the last write to any register.
 pub(super) fn look(view: &dyn Read, register: u8) -> Result<(u64, u64)> {
     Ok((number(view, &[register])?, number(view, LAST)?))
 }
 
-/// Every change by its number: which register, and what was written.
+/// Returns the register and value of every write, by sequence number.
 pub(super) fn journal(view: &dyn Read) -> Result<BTreeMap<u64, (u8, u64)>> {
     let rows = view.scan(JOURNAL, Bound::Unbounded, Bound::Unbounded, Direction::Forward)?;
     rows.map(|row| {

@@ -1,4 +1,5 @@
-//! A whole run: a group grows, everything goes wrong, then nothing does any more; then it must serve and agree.
+//! One complete run: the group grows, faults are injected, and then all faults are healed. The group must then serve
+//! clients and converge.
 
 use anyhow::{Result, bail};
 use ozone_consensus::core::MemberId;
@@ -7,17 +8,19 @@ use super::world::{Report, World};
 use crate::failure::{Failure, caught};
 use crate::network::Links;
 
-/// Simulated time with faults.
+/// The simulated time at which fault injection ends.
 const FAULTY_US: u64 = 15_000_000;
-/// After healing, a group must have answered and converged within this time.
+/// Maximum time after healing for the group to serve clients and converge.
 const HEAL_WITHIN_US: u64 = 60_000_000;
-/// What a log may have beyond the bytes after which a snapshot is taken: what is applied in one turn, and segments that are cut only as a whole.
+/// Bytes by which a log may exceed the snapshot threshold. This allows for the entries applied in one iteration, and
+/// for segments that can only be removed whole.
 const LOG_SLACK_BYTES: u64 = 12_000;
 
-/// Runs a seed to its end; `print` writes all that happens to standard output.
+/// Runs the simulation for one seed. If `print` is set, writes every event to standard output.
 ///
 /// # Errors
-/// A promise to clients is broken, members differ, a member does not start on what it left, the group does not recover, or its code panics.
+/// Fails if the history is not linearizable, members diverge, a member cannot restart from its own files, the group
+/// does not recover, or the code under test panics.
 pub fn check(seed: u64, print: bool) -> Result<Report, Failure> {
     caught("group", seed, || run(seed, print))
 }
@@ -33,7 +36,7 @@ fn run(seed: u64, print: bool) -> Result<Report> {
         world.step()?;
         if world.now_us > deadline {
             bail!(
-                "no progress after healing: {} answers, then {}\n  {}",
+                "no progress after healing: {} operations had completed at healing, and {} have now\n  {}",
                 answered,
                 world.history.len(),
                 world.describe()
@@ -44,7 +47,7 @@ fn run(seed: u64, print: bool) -> Result<Report> {
 }
 
 impl World {
-    /// Nothing goes wrong any more.
+    /// Ends fault injection, repairs all faults and restarts crashed members.
     fn heal(&mut self) -> Result<()> {
         self.trace.note(self.now_us, "heal", &[]);
         self.healed = true;
@@ -62,7 +65,8 @@ impl World {
         Ok(())
     }
 
-    /// Whether the group has its size, and all members have applied the same and cut their logs.
+    /// Returns whether the group has its target size, and all members have applied the same entries and compacted their
+    /// logs.
     fn agrees(&self) -> bool {
         let leaders = self.leaders();
         let members =

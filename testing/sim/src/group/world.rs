@@ -1,4 +1,4 @@
-//! Simulated time: what happens next, to whom, and what follows from it.
+//! The simulated cluster and its event loop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,7 +32,7 @@ pub(super) enum Event {
     Restart {
         node: MemberId,
     },
-    /// A process that stood still goes on with all that came meanwhile.
+    /// A paused process resumes and handles the events that arrived in the meantime.
     Resume {
         node: MemberId,
     },
@@ -43,25 +43,25 @@ pub(super) enum Event {
     Fault,
 }
 
-/// What a run did.
+/// Statistics of a run.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Report {
-    /// Digest of all that happened: the same for the same seed.
+    /// The digest of all events, which is the same for the same seed.
     pub trace: u64,
-    /// Operations that clients got answered.
+    /// Number of completed client operations.
     pub operations: u64,
-    /// Power failures.
+    /// Number of power losses.
     pub crashes: u64,
-    /// Snapshots that members fetched from others.
+    /// Number of snapshots that members fetched from each other.
     pub fetches: u64,
-    /// Members ever.
+    /// Number of members created.
     pub members: u64,
-    /// Jumps of a wall clock.
+    /// Number of wall clock jumps.
     pub clock_jumps: u64,
 }
 
 impl Report {
-    /// Adds up what runs did; traces are not added.
+    /// Adds the counters of another run. The trace digest is left unchanged.
     pub fn add(&mut self, other: &Self) {
         self.operations += other.operations;
         self.crashes += other.crashes;
@@ -79,9 +79,9 @@ pub(super) struct World {
     events: BTreeMap<(u64, u64), Event>,
     events_made: u64,
     pub nodes: BTreeMap<MemberId, Node>,
-    /// Members that were added at some time.
+    /// The IDs of members that have joined the group at some point.
     pub used: BTreeSet<MemberId>,
-    /// Voters that there should be.
+    /// The target number of voters.
     pub wanted: usize,
     pub network: Network,
     pub links: Links,
@@ -91,12 +91,12 @@ pub(super) struct World {
     has_reports: bool,
     /// The member whose wall clock is wrong, and by how many milliseconds.
     pub wrong_clock: Option<(MemberId, i64)>,
-    /// Whether the leader's date was in the future at the last exchange of reports.
+    /// Whether the leader's time was in the future at the last exchange of reports.
     pub is_misdated: bool,
     pub clients: Vec<Client>,
     pub client_us_max: u64,
     pub fault_us_max: u64,
-    /// The last value that a client wrote.
+    /// The last value that was issued to a client to write.
     pub values: u64,
     pub history: History,
     pub report: Report,
@@ -140,7 +140,7 @@ impl World {
         if world.has_reports {
             world.after(0, Event::Reports);
         }
-        // First the group grows.
+        // Give the group time to grow before the first fault.
         world.after(3_000_000, Event::Fault);
         Ok(world)
     }
@@ -159,7 +159,7 @@ impl World {
         self.nodes.values().filter(leads).map(|node| node.id).collect()
     }
 
-    /// A machine with an empty disk, whose member waits to be added.
+    /// Starts a machine with an empty disk. Its member waits to be added to the group.
     pub fn add_node(&mut self) -> Result<MemberId> {
         let id = MemberId(self.nodes.len() as u64 + 1);
         let node = Node::new(id, self.now_us, &mut self.dice);
@@ -168,16 +168,17 @@ impl World {
         Ok(id)
     }
 
-    /// Lets the next thing happen.
+    /// Advances time to the next event and handles it.
     pub fn step(&mut self) -> Result<()> {
-        let ((now_us, _), event) = self.events.pop_first().context("clients go on for ever")?;
+        let ((now_us, _), event) = self.events.pop_first().context("the event queue is unexpectedly empty")?;
         self.now_us = now_us;
         match event {
             Event::Deliver(envelope) => {
                 let to = envelope.to;
                 if let Some(member) = self.nodes.get(&to).and_then(|node| node.member.as_ref()) {
                     member.deliver(envelope.message);
-                    // A busy member takes several messages in one turn.
+                    // Sometimes delay the iteration, so that the member handles several messages at once, as a busy one
+                    // would.
                     if self.dice.chance(200) {
                         let delay = self.dice.between(100, 20_000);
                         self.after(delay, Event::Resume { node: to });
@@ -211,7 +212,7 @@ impl World {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.member.is_none()) else { return Ok(()) };
         node.tell_time(now_us);
         node.start(FOUNDER, limits, self.has_reports)
-            .with_context(|| format!("member {id} does not start on what it left"))?;
+            .with_context(|| format!("member {id} failed to start from its own files"))?;
         self.trace.note(now_us, "start", &[id.0, node.life]);
         self.turn(id)
     }
@@ -235,14 +236,14 @@ impl World {
             _ => None,
         };
         let copied = match folder {
-            None => Err(Error::new(ErrorCode::Unavailable, "no snapshot could be had")),
+            None => Err(Error::new(ErrorCode::Unavailable, "no snapshot is available from the source")),
             Some(folder) => {
                 let (from, to) = (&source.disk, &self.nodes[&id].disk);
                 let mut copy = || -> std::io::Result<()> {
                     for name in from.list(&folder)? {
                         to.write_atomic(&fetch.folder.join(&name), &from.read(&folder.join(&name))?)?;
                         if self.dice.chance(if self.healed { 0 } else { 50 }) {
-                            // It rots on its way, and is found out.
+                            // Corrupt the file in transit. The receiver must detect this.
                             to.corrupt(&fetch.folder.join(&name), self.dice.below(20), 1);
                         }
                     }
@@ -259,7 +260,7 @@ impl World {
         self.turn(id)
     }
 
-    /// A member's turn, and what follows from it.
+    /// Runs one iteration of a member, and schedules the resulting messages, fetches and wakeup.
     pub fn turn(&mut self, id: MemberId) -> Result<()> {
         let now_us = self.now_us;
         let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
@@ -270,7 +271,7 @@ impl World {
         let Some(member) = &mut node.member else { return Ok(()) };
         match member.turn() {
             Ok(()) => {}
-            // What it was doing when its disk failed, or its machine lost power.
+            // An injected disk fault stopped the member. Treat it as a power loss at that point.
             Err(StopReason::Log(_) | StopReason::Disk { .. } | StopReason::Store(_)) if !self.healed => {
                 self.crash(id);
                 return self.take_answers(id);
@@ -297,12 +298,12 @@ impl World {
         self.take_answers(id)
     }
 
-    /// Ends well: whoever belongs to the group has the same rows, and they are what clients were told.
+    /// Checks the clients' history against the leader's journal at the end of a run, and returns the report.
     pub fn judge(&mut self) -> Result<Report> {
-        let leader = *self.leaders().first().context("somebody leads")?;
-        let member = self.nodes[&leader].member.as_ref().context("the leader runs")?;
+        let leader = *self.leaders().first().context("the group has no leader")?;
+        let member = self.nodes[&leader].member.as_ref().context("the leader is not running")?;
         self.history.check(&super::role::journal(&*member.store())?)?;
-        ensure!(self.history.len() > 10, "only {} operations were answered", self.history.len());
+        ensure!(self.history.len() > 10, "only {} operations completed", self.history.len());
         Ok(Report {
             trace: self.trace.digest(),
             operations: self.history.len() as u64,

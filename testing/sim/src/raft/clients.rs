@@ -1,4 +1,4 @@
-//! Clients: write and read at any member that runs, knowing nothing of who leads.
+//! Simulated clients, which send writes and reads to running members.
 
 use anyhow::Result;
 use bytes::Bytes;
@@ -9,7 +9,7 @@ impl World {
     pub(super) fn client(&mut self) -> Result<()> {
         let again = self.dice.between(1_000, self.profile.client_us_max);
         self.after(again, Event::Client);
-        // Mostly the leader, as clients learn; now and then anybody, as clients err.
+        // Real clients usually know the leader, but sometimes contact the wrong member.
         let leaders = self.leaders();
         let whom = if leaders.is_empty() || self.dice.chance(200) { self.running() } else { leaders };
         let Some(id) = self.dice.pick(&whom) else { return Ok(()) };

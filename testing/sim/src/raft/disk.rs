@@ -1,4 +1,5 @@
-//! A member's disk: what is written is not durable before it is synced, and a crash keeps any first part of what was not.
+//! A member's simulated disk. Writes become durable only when they are synced, and a crash preserves a random prefix of
+//! the unsynced writes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -10,12 +11,12 @@ use ozone_consensus::core::{
 use super::machine::Machine;
 use crate::dice::Dice;
 
-/// One write, in the order in which outputs ask for them.
+/// One write to the disk. Writes are applied in the order in which outputs request them.
 #[derive(Debug)]
 pub(super) enum Write {
     Hard(HardState),
     Install(SnapshotMark, Machine),
-    /// Cuts off what is there from its index on, and adds it.
+    /// Truncates the log from the entry's index on, and appends the entry.
     Append(Entry),
 }
 
@@ -24,14 +25,14 @@ pub(super) struct Disk {
     hard: HardState,
     cut: EntryId,
     log: BTreeMap<Index, Entry>,
-    /// The state machine as it comes back after a crash.
+    /// The durable state machine, which is restored after a crash.
     pub(super) flushed: Machine,
     pub(super) snapshot: (SnapshotMark, Machine),
-    /// Written, not yet synced, by output.
+    /// The unsynced writes, grouped by output number.
     unsynced: VecDeque<(u64, Vec<Write>)>,
-    /// The last output that the sync under way covers.
+    /// The number of the last output that the in-flight sync covers.
     syncing: Option<u64>,
-    /// Slower by this factor.
+    /// The factor by which syncs are slower than normal.
     pub(super) slowness: u64,
 }
 
@@ -49,7 +50,7 @@ impl Disk {
         }
     }
 
-    /// Starts a member with what is durable.
+    /// Starts a member from the durable state.
     pub(super) fn start(&self, config: Config, now: std::time::Duration) -> Result<Raft, StartError> {
         let mut restored = Restored::new(self.hard, self.snapshot.0.clone(), self.flushed.applied, self.cut);
         for entry in self.log.values() {
@@ -63,7 +64,7 @@ impl Disk {
         self.unsynced.push_back((number, writes));
     }
 
-    /// Starts a sync of all that is written, if there is anything and none is under way.
+    /// Starts a sync of all writes so far. Returns `false` if there is nothing to sync or a sync is already in flight.
     pub(super) fn start_sync(&mut self) -> bool {
         if self.syncing.is_some() {
             return false;
@@ -72,7 +73,7 @@ impl Disk {
         self.syncing.is_some()
     }
 
-    /// The sync under way ends: everything up to the output it gives is durable.
+    /// Completes the in-flight sync, and returns the number of the last output that is now durable.
     pub(super) fn finish_sync(&mut self) -> Option<u64> {
         let number = self.syncing.take()?;
         while self.unsynced.front().is_some_and(|(first, _)| *first <= number) {
@@ -82,7 +83,7 @@ impl Disk {
         Some(number)
     }
 
-    /// Power is lost: a first part of what was not synced stays, the rest is gone.
+    /// Simulates a power loss, which preserves a random prefix of the unsynced writes and discards the rest.
     pub(super) fn crash(&mut self, dice: &mut Dice) {
         let writes: Vec<Write> =
             std::mem::take(&mut self.unsynced).into_iter().flat_map(|(_, writes)| writes).collect();
@@ -107,7 +108,7 @@ impl Disk {
         }
     }
 
-    /// Removes the log up to `index`.
+    /// Removes the log entries up to and including `last`.
     pub(super) fn cut_to(&mut self, cut: EntryId) {
         self.log = self.log.split_off(&cut.index.next());
         self.cut = cut;

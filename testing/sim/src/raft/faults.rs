@@ -1,4 +1,4 @@
-//! What goes wrong, and what admins do meanwhile.
+//! Fault injection and concurrent admin operations.
 
 use anyhow::Result;
 use ozone_consensus::core::{Body, Change, MemberId, Message};
@@ -6,9 +6,9 @@ use ozone_consensus::core::{Body, Change, MemberId, Message};
 use super::profile::Fault;
 use super::world::{Event, World};
 
-/// LIMIT: members ever made in a run.
+/// LIMIT: Maximum number of members created during one run.
 const NODES_MAX: usize = 8;
-/// LIMIT: members at a time.
+/// LIMIT: Maximum number of members in the group at one time.
 const MEMBERS_MAX: usize = 5;
 
 impl World {
@@ -33,8 +33,8 @@ impl World {
         Ok(())
     }
 
-    /// A follower is told by its leader to start an election, as a late message might tell it: whatever its log is, and without asking first.
-    /// So members that should not win try to, and several at once.
+    /// Delivers a spurious `TimeoutNow` to one or all followers, as a delayed message might. The followers skip the
+    /// pre-vote regardless of their logs, so members that must not win start elections, sometimes concurrently.
     fn start_election(&mut self, id: MemberId) -> Result<()> {
         let several = self.dice.chance(300);
         let whom = if several { self.running() } else { vec![id] };
@@ -50,7 +50,7 @@ impl World {
         Ok(())
     }
 
-    /// Cuts a member off, in one or both directions, from some or all others.
+    /// Partitions a member from some or all others, in one or both directions.
     fn cut_links(&mut self, id: MemberId) {
         let (hears, speaks) = (self.dice.chance(500), self.dice.chance(500));
         let all = self.dice.chance(500);
@@ -129,7 +129,7 @@ impl World {
         self.turn(id)
     }
 
-    /// The state machine becomes durable as it is.
+    /// Makes the member's current state machine durable.
     fn flush(&mut self, id: MemberId) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         if let Some(process) =
@@ -139,7 +139,7 @@ impl World {
         }
     }
 
-    /// Takes a snapshot, and cuts the log behind it, more or less.
+    /// Takes a snapshot and compacts the log, keeping a random number of entries before the snapshot.
     fn take_snapshot(&mut self, id: MemberId) {
         self.flush(id);
         let keep = self.dice.pick(&[0, 0, 3, 20]).unwrap_or(0);

@@ -1,4 +1,4 @@
-//! The state machine of a simulated member: a digest of everything applied, in order.
+//! The state machine of a simulated member, which is a running digest of all applied entries.
 
 use ozone_consensus::core::{Entry, Index, Membership, Payload};
 
@@ -15,9 +15,9 @@ impl Machine {
         Self { applied: Index::ZERO, digest: FNV_OFFSET }
     }
 
-    /// Applies the next entry, after which `members` are in force.
+    /// Applies the next entry. `members` is the membership as of that entry.
     pub(super) fn apply(&mut self, entry: &Entry, members: &Membership) {
-        assert_eq!(entry.id.index, self.applied.next(), "entries are applied in order, each once");
+        assert_eq!(entry.id.index, self.applied.next(), "entries must be applied once, in order");
         self.applied = entry.id.index;
         for part in [&entry.id.term.0.to_le_bytes()[..], &entry.payload.body(), &members.encode()] {
             self.digest = fnv(self.digest, part);
@@ -25,7 +25,7 @@ impl Machine {
     }
 }
 
-/// The number of the client's write that an entry carries.
+/// Returns the number of the client write that a payload contains.
 pub(super) fn write_of(payload: &Payload) -> Option<u64> {
     match payload {
         Payload::Data(data) => data.first_chunk().map(|bytes| u64::from_le_bytes(*bytes)),

@@ -1,10 +1,10 @@
-//! Groups of one to five members of `ozone_consensus::core` on simulated clocks, disks and networks.
+//! Simulates groups of one to five `ozone_consensus::core` members on simulated clocks, disks and networks.
 //!
 //! ```text
-//!  profile (drawn from the seed)
+//!  profile (generated from the seed)
 //!     |            faults: crash, partition, slow disk, clock, transfer, membership, snapshot
 //!     v                |
-//!   world  --event-->  node = Raft + disk + state machine  --messages-->  network
+//!  cluster --event-->  node = Raft + disk + state machine  --messages-->  network
 //!     |                                  |
 //!     |  after each step: invariants     +--> oracle: acknowledged writes, reads, applied entries
 //!     v

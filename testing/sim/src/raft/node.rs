@@ -1,4 +1,4 @@
-//! A member of a simulated group: its disk and clock, which outlive it, and the process that runs on them.
+//! A simulated member: its process, and the disk and clock that outlive the process.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ pub(super) struct Node {
     pub(super) id: MemberId,
     pub(super) disk: Disk,
     pub(super) clock: Clock,
-    /// Counts starts: what was begun in an earlier life does not end in this one.
+    /// Number of times that the process has started. Events scheduled for an earlier incarnation are ignored.
     pub(super) life: u64,
     pub(super) process: Option<Process>,
 }
@@ -22,17 +22,17 @@ pub(super) struct Node {
 pub(super) struct Process {
     pub(super) raft: Raft,
     pub(super) machine: Machine,
-    /// Its own proposals: the write, and the floor at its beginning.
+    /// The member's pending proposals, each with its write number and the oracle's floor when it started.
     pub(super) writes: BTreeMap<EntryId, (u64, Index)>,
-    /// Barriers asked for, with the floor at that time.
+    /// The pending read barriers, each with the oracle's floor when it started.
     pub(super) barriers: BTreeMap<ReadId, Index>,
-    /// Reads that may be answered once that index is applied, with the floor.
+    /// The granted reads that wait for their read index to be applied, as (read index, floor) pairs.
     pub(super) granted: Vec<(Index, Index)>,
-    /// The state of a fetched snapshot, until the output that installs it is written.
+    /// The state of a fetched snapshot, held until the output that installs it is written.
     pub(super) fetched: Option<Machine>,
-    /// The output that installs a snapshot, until it is durable.
+    /// The number of the output that installs a snapshot, until that output is durable.
     pub(super) installing: Option<u64>,
-    /// When it is to be woken.
+    /// The simulated time of the next wakeup.
     pub(super) wake_at: Option<u64>,
 }
 

@@ -1,7 +1,8 @@
-//! What clients may rely on, checked against everything that is applied and answered.
+//! Checks the guarantees to clients against every applied entry and every response.
 //!
-//! Writes are ordered by the log, and a read sees a prefix of it. So a history is linearizable if every operation has its place at or after that of each
-//! operation that had ended before it began. (Herlihy and Wing's definition, with the log as the witness.)
+//! The log orders all writes, and a read sees a prefix of the log. A history is therefore linearizable if each
+//! operation's index is at or after that of every operation that completed before it started. This is Herlihy and
+//! Wing's definition, with the log as the witness.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +13,11 @@ use super::machine::{Machine, write_of};
 
 #[derive(Debug, Default)]
 pub(super) struct Oracle {
-    /// What was applied, by index: the entry, and the state's digest after it.
+    /// The ID of the entry applied at each index, and the state digest after it.
     applied: BTreeMap<Index, (EntryId, u64)>,
-    /// Where each write was applied.
+    /// The index at which each write was applied.
     writes: BTreeMap<u64, Index>,
-    /// The last place at which an operation has ended.
+    /// The highest index of any completed operation.
     floor: Index,
     pub(super) writes_acknowledged: u64,
     pub(super) reads_answered: u64,
@@ -24,50 +25,56 @@ pub(super) struct Oracle {
 }
 
 impl Oracle {
-    /// What a new operation must not fall behind.
+    /// Returns the lowest index that an operation starting now may observe.
     pub(super) fn floor(&self) -> Index {
         self.floor
     }
 
-    /// A member applied an entry: every member applies the same one there, with the same outcome, and no write is applied twice.
+    /// Checks an entry that a member has applied. All members must apply the same entry at an index and reach the same
+    /// state, and no write may be applied twice.
     pub(super) fn applied(&mut self, member: MemberId, entry: &Entry, machine: &Machine) -> Result<()> {
         let index = entry.id.index;
         let (id, digest) = *self.applied.entry(index).or_insert((entry.id, machine.digest));
-        ensure!(id == entry.id, "member {member} applied {} where {id} was applied before", entry.id);
-        ensure!(digest == machine.digest, "after {id} the state of member {member} differs from another's");
+        ensure!(
+            id == entry.id,
+            "member {member} applied entry {}, but entry {id} was applied at that index before",
+            entry.id
+        );
+        ensure!(digest == machine.digest, "the state of member {member} diverged after entry {id}");
         if let Some(write) = write_of(&entry.payload) {
             let at = *self.writes.entry(write).or_insert(index);
-            ensure!(at == index, "write {write} was applied at {at} and at {index}");
+            ensure!(at == index, "write {write} was applied twice, at indexes {at} and {index}");
         }
         Ok(())
     }
 
-    /// A snapshot was installed: its state is the one that others had there.
+    /// Checks that an installed snapshot matches the state that other members had at its index.
     pub(super) fn installed(&self, member: MemberId, machine: &Machine) -> Result<()> {
         let seen = self.applied.get(&machine.applied).map(|(_, digest)| *digest);
         ensure!(
             seen == Some(machine.digest),
-            "the snapshot at {} of member {member} is nobody's state",
+            "the snapshot at index {} on member {member} does not match the state at that index",
             machine.applied
         );
         Ok(())
     }
 
-    /// A write was acknowledged; `floor` is that of its beginning.
+    /// Checks an acknowledged write. `floor` is the value of [`Oracle::floor`] when the write started.
     pub(super) fn written(&mut self, write: u64, at: EntryId, floor: Index) -> Result<()> {
         let applied = self.applied.get(&at.index).map(|(id, _)| *id);
-        ensure!(applied == Some(at), "write {write} was acknowledged at {at}, where {applied:?} is applied");
+        ensure!(applied == Some(at), "write {write} was acknowledged as entry {at}, but {applied:?} was applied");
         ensure!(self.writes.get(&write) == Some(&at.index), "write {write} was acknowledged but is not in its entry");
-        ensure!(at.index > floor, "write {write} at {at} came before something that had ended earlier, at {floor}");
+        ensure!(at.index > floor, "write {write} at {at} is not after index {floor}, which completed earlier");
         self.writes_acknowledged += 1;
         self.last_acknowledged = self.last_acknowledged.max(at.index);
         self.floor = self.floor.max(at.index);
         Ok(())
     }
 
-    /// A read saw the state at `at`.
+    /// Checks a read that observed the state at `index`. `floor` is the value of [`Oracle::floor`] when the read
+    /// started.
     pub(super) fn read(&mut self, at: Index, floor: Index) -> Result<()> {
-        ensure!(at >= floor, "a read saw the state at {at}, though something had ended at {floor} before it began");
+        ensure!(at >= floor, "stale read at index {at}: index {floor} completed before the read started");
         self.reads_answered += 1;
         self.floor = self.floor.max(at);
         Ok(())

@@ -1,4 +1,4 @@
-//! What a run is like: drawn from its seed, so that some runs are calm and long and others are all faults.
+//! The parameters of a run. They are generated from the seed, so some runs are calm and others have constant faults.
 
 use std::time::Duration;
 
@@ -7,38 +7,38 @@ use ozone_consensus::core::{Config, MemberId};
 use crate::dice::Dice;
 use crate::network::Links;
 
-/// Kinds of faults, see [`Fault`].
+/// Number of [`Fault`] kinds.
 const FAULTS: usize = Fault::ALL.len();
 
-/// What can go wrong, or be done by admins.
+/// A fault or an admin operation that the simulator injects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
     /// A member loses power.
     Crash,
     /// All members lose power.
     CrashAll,
-    /// Links are cut, perhaps in one direction.
+    /// Network links are cut, possibly in only one direction.
     CutLinks,
-    /// All links work again.
+    /// All network links are restored.
     MendLinks,
-    /// A disk becomes slow, or fast again.
+    /// A disk becomes slow or returns to normal speed.
     Disk,
-    /// A clock runs at another pace, or leaps ahead.
+    /// A clock changes its speed or jumps ahead.
     Clock,
-    /// A follower starts an election out of turn.
+    /// A follower starts an election without a timeout or a pre-vote.
     Election,
-    /// The leader is to hand over.
+    /// The leader is asked to transfer leadership.
     Transfer,
-    /// The membership is to change.
+    /// The leader is asked to change the membership.
     Members,
-    /// A member takes a snapshot and cuts its log.
+    /// A member takes a snapshot and compacts its log.
     Snapshot,
-    /// A member's state becomes durable.
+    /// A member's state machine becomes durable.
     Flush,
 }
 
 impl Fault {
-    /// All of them.
+    /// All fault kinds.
     pub const ALL: [Self; 11] = [
         Self::Crash,
         Self::CrashAll,
@@ -54,28 +54,29 @@ impl Fault {
     ];
 }
 
-/// The shape of a run. Chances are per mille.
+/// The parameters of a run. Probabilities are per mille.
 #[derive(Clone, Debug)]
 pub struct Profile {
-    /// First members.
+    /// Number of initial members.
     pub members: u64,
-    /// Simulated time with faults.
+    /// The simulated time during which faults are injected.
     pub faulty_for: Duration,
-    /// The network.
+    /// The fault rates of the network.
     pub links: Links,
-    /// Longest sync of a disk, microseconds.
+    /// Maximum duration of a disk sync in microseconds.
     pub sync_us_max: u64,
-    /// How often each kind of fault is chosen, by the others of the run; some kinds are absent.
+    /// The relative frequency of each fault kind. A weight of 0 disables that kind.
     pub weights: [u64; FAULTS],
-    /// Longest time between two faults, microseconds.
+    /// Maximum time between two faults in microseconds.
     pub fault_us_max: u64,
-    /// Longest time between two clients' requests, microseconds.
+    /// Maximum time between two client requests in microseconds.
     pub client_us_max: u64,
-    /// Chance of a crash between sending an output's messages and writing it.
+    /// Probability of a crash after an output's messages are sent and before the output is written.
     pub crash_in_turn: u64,
-    /// Chance that entries ready to be applied are left for later.
+    /// Probability that an iteration postpones applying committed entries.
     pub lazy_apply: u64,
-    /// Whether leaders use leases. Not where elections begin out of turn, or clocks leap: both break what leases rest on.
+    /// Whether leaders use leases. Spurious elections and clock jumps violate the assumptions of leases, so a run with
+    /// leases has neither.
     pub leases: bool,
     append_bytes_max: usize,
     inflight_appends_max: usize,
@@ -84,10 +85,10 @@ pub struct Profile {
 }
 
 impl Profile {
-    /// Draws a profile.
+    /// Generates a random profile.
     pub fn draw(dice: &mut Dice) -> Self {
         let rough = dice.chance(600);
-        // Swarm testing: a run without some kinds of faults reaches deeper into the others.
+        // Swarm testing: disabling some fault kinds lets a run explore the others more deeply.
         let weights = [0; FAULTS].map(|_| dice.pick(&[0, 0, 1, 2, 5, 10]).unwrap_or(0));
         let weight = |fault: Fault| Fault::ALL.iter().position(|known| *known == fault).map_or(0, |at| weights[at]);
         Self {
@@ -108,7 +109,7 @@ impl Profile {
         }
     }
 
-    /// Draws what goes wrong next.
+    /// Chooses the next fault according to the weights.
     pub(super) fn draw_fault(&self, dice: &mut Dice) -> Option<Fault> {
         let mut drawn = dice.below(self.weights.iter().sum::<u64>().max(1));
         for (fault, weight) in Fault::ALL.into_iter().zip(self.weights) {
@@ -120,7 +121,7 @@ impl Profile {
         None
     }
 
-    /// Settings of a member.
+    /// Returns the Raft configuration of a member.
     pub(super) fn config(&self, id: MemberId, seed: u64) -> Config {
         Config {
             election_timeout: Duration::from_millis(300),
@@ -135,7 +136,7 @@ impl Profile {
         }
     }
 
-    /// The same with nothing going wrong any more.
+    /// Returns a copy of this profile with a healthy network and disks, and no injected crashes.
     pub(super) fn healed(&self) -> Self {
         Self {
             links: Links::HEALED,

@@ -1,4 +1,4 @@
-//! A whole run: faults, then healing, then the demand that the group goes on.
+//! One complete run: faults are injected and then healed, after which the group must make progress.
 
 use anyhow::{Result, bail};
 use ozone_consensus::core::Index;
@@ -6,13 +6,14 @@ use ozone_consensus::core::Index;
 use super::world::{Report, World};
 use crate::failure::{Failure, caught};
 
-/// After healing, a group must have answered and converged within this time.
+/// Maximum time after healing for the group to serve clients and converge.
 const HEAL_WITHIN_US: u64 = 20_000_000;
 
-/// Runs a seed to its end; `print` writes all that happens to standard output.
+/// Runs the simulation for one seed. If `print` is set, writes every event to standard output.
 ///
 /// # Errors
-/// A fact does not hold, a promise to clients is broken, the group does not recover, or its code panics.
+/// Fails if a safety property is violated, the history is not linearizable, the group does not recover, or the code
+/// under test panics.
 pub fn check(seed: u64, print: bool) -> Result<Report, Failure> {
     caught("raft", seed, || run(seed, print))
 }
@@ -43,7 +44,7 @@ fn run(seed: u64, print: bool) -> Result<Report> {
 }
 
 impl World {
-    /// Nothing goes wrong any more.
+    /// Ends fault injection, repairs all faults and restarts crashed members.
     fn heal(&mut self) -> Result<()> {
         self.trace.note(self.now_us, "heal", &[]);
         self.healed = true;
@@ -61,7 +62,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether all members that the leader knows have applied everything up to `goal`.
+    /// Returns whether all members in the latest leader's membership have applied the log up to `goal`.
     fn has_everywhere(&mut self, goal: Index) -> bool {
         let processes = self.nodes.values().filter_map(|node| node.process.as_ref());
         let newest = processes

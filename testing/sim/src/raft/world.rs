@@ -1,4 +1,4 @@
-//! All members, the network between them, and what is going to happen when.
+//! The simulated cluster: its members, the network between them and the event loop.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +14,10 @@ use crate::dice::Dice;
 use crate::network::Network;
 use crate::trace::Trace;
 
-/// LIMIT: bytes applied at once.
+/// LIMIT: Maximum bytes of entries applied in one batch.
 const APPLY_BYTES_MAX: usize = 300;
 
-/// Something that happens at a time.
+/// A scheduled event.
 #[derive(Debug)]
 pub(super) enum Event {
     Deliver(Envelope),
@@ -29,33 +29,33 @@ pub(super) enum Event {
     Fault,
 }
 
-/// What happened in a run, counted.
+/// Statistics of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Report {
-    /// Digest of the trace.
+    /// The digest of the trace.
     pub trace: u64,
-    /// Events.
+    /// Number of events handled.
     pub events: u64,
-    /// Terms that had a leader.
+    /// Number of terms that had a leader.
     pub leaders: u64,
-    /// Entries committed.
+    /// Number of committed entries.
     pub committed: u64,
-    /// Writes that were acknowledged.
+    /// Number of acknowledged writes.
     pub writes: u64,
-    /// Reads that were answered.
+    /// Number of completed reads.
     pub reads: u64,
-    /// Members that crashed.
+    /// Number of member crashes.
     pub crashes: u64,
-    /// Snapshots installed from another member.
+    /// Number of snapshots installed from another member.
     pub installs: u64,
-    /// Changes of membership proposed.
+    /// Number of proposed membership changes.
     pub changes: u64,
-    /// Leaders asked to hand over.
+    /// Number of leadership transfers started.
     pub transfers: u64,
 }
 
 impl Report {
-    /// Adds up two runs; the trace is left out.
+    /// Adds the counters of another run, and resets the trace digest to 0.
     pub fn add(&mut self, other: &Self) {
         *self = Self {
             trace: 0,
@@ -76,7 +76,7 @@ pub(super) struct World {
     pub(super) dice: Dice,
     pub(super) trace: Trace,
     pub(super) profile: Profile,
-    /// Nothing goes wrong any more.
+    /// Whether fault injection has ended.
     pub(super) healed: bool,
     pub(super) now_us: u64,
     events: BTreeMap<(u64, u64), Event>,
@@ -120,7 +120,7 @@ impl World {
         Ok(world)
     }
 
-    /// A member with an empty disk starts.
+    /// Starts a member with an empty disk.
     pub(super) fn add_node(&mut self, id: MemberId) -> Result<()> {
         let clock = Clock::new(self.now_us, &mut self.dice);
         let disk = Disk::new(self.beginning.clone());
@@ -146,10 +146,9 @@ impl World {
         self.nodes.get_mut(&id)?.process.as_mut()
     }
 
-    /// Lets the next thing happen.
+    /// Advances time to the next event and handles it.
     pub(super) fn step(&mut self) -> Result<()> {
-        let ((now_us, _), event) =
-            self.events.pop_first().context("clients go on for ever, so there is a next event")?;
+        let ((now_us, _), event) = self.events.pop_first().context("the event queue is unexpectedly empty")?;
         self.now_us = now_us;
         self.report.events += 1;
         match event {
@@ -169,7 +168,7 @@ impl World {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.process.is_none()) else { return Ok(()) };
         let config = self.profile.config(id, seed);
         let raft =
-            node.disk.start(config, node.clock.at(self.now_us)).context("a member starts with what it persisted")?;
+            node.disk.start(config, node.clock.at(self.now_us)).context("a member failed to start from its disk")?;
         node.life += 1;
         self.trace.note(self.now_us, "start", &[id.0, raft.status().term.0, raft.status().last.index.0]);
         node.process = Some(Process::new(raft, node.disk.flushed));
@@ -243,7 +242,7 @@ impl World {
         self.turn(id)
     }
 
-    /// A turn of a member's driver: carries out outputs, applies what is ready, until there is nothing left to do.
+    /// Runs a member's driver: executes outputs and applies committed entries until no work remains.
     pub(super) fn turn(&mut self, id: MemberId) -> Result<()> {
         let now_us = self.now_us;
         let lazy = self.dice.chance(self.profile.lazy_apply);
@@ -295,15 +294,15 @@ impl World {
             self.trace.explain(|| format!("member {id} is now {role:?}"));
         }
         for read in std::mem::take(&mut output.reads) {
-            let floor = process.barriers.remove(&read.id).context("a read is answered once")?;
+            let floor = process.barriers.remove(&read.id).context("a read barrier completed twice")?;
             process.granted.extend(read.index.map(|index| (index, floor)));
         }
         if output.must_persist() {
             let number = output.number;
             let mut writes: Vec<Write> = output.hard_state.into_iter().map(Write::Hard).collect();
             if let Some(mark) = output.install {
-                let machine = process.fetched.take().context("a snapshot is installed after it was fetched")?;
-                ensure!(machine.applied == mark.last.index, "the snapshot fetched is the one to install");
+                let machine = process.fetched.take().context("installing a snapshot that was never fetched")?;
+                ensure!(machine.applied == mark.last.index, "the snapshot to install is not the fetched one");
                 process.installing = Some(number);
                 writes.push(Write::Install(mark, machine));
             }
@@ -318,7 +317,7 @@ impl World {
         Ok(())
     }
 
-    /// Syncs what is written, unless a sync is under way: then this comes after it.
+    /// Starts a sync of the unsynced writes. If a sync is already in flight, the next one starts when it completes.
     fn sync(&mut self, id: MemberId) {
         if let Some(node) = self.nodes.get_mut(&id).filter(|node| node.process.is_some())
             && node.disk.start_sync()
@@ -368,7 +367,7 @@ impl World {
         Ok(())
     }
 
-    /// Up to where the group was seen to be committed.
+    /// Returns the highest index that was observed as committed.
     pub(super) fn committed(&self) -> Index {
         self.record.committed()
     }

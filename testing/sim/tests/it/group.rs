@@ -1,16 +1,16 @@
-//! Whole members under faults, with clients that check what they were told.
+//! Runs complete members under faults, and checks the clients' responses.
 
 use ozone_sim::group::{Report, check};
 
 use crate::smoke;
 
-/// Seeds of the smoke.
+/// Number of seeds in the smoke test.
 const SEEDS: u64 = 800;
 
 #[test]
 fn clients_see_one_register_each_whatever_happens() {
     let total = smoke(SEEDS, check, Report::add);
-    // A smoke in which nothing happens proves nothing.
+    // Check that the runs actually exercised each kind of event.
     let happened = [
         ("operations", total.operations, 100 * SEEDS),
         ("crashes", total.crashes, 4 * SEEDS),
@@ -19,7 +19,7 @@ fn clients_see_one_register_each_whatever_happens() {
         ("members", total.members, 2 * SEEDS),
     ];
     for (what, count, least) in happened {
-        assert!(count >= least, "only {count} {what} in {SEEDS} seeds; at least {least} were meant to be: {total:?}");
+        assert!(count >= least, "only {count} {what} in {SEEDS} seeds; expected at least {least}: {total:?}");
     }
 }
 

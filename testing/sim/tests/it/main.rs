@@ -1,4 +1,6 @@
-//! The simulator itself, and a smoke of seeds. Long runs: `cargo run -p ozone-sim --release -- raft --count 100000 --threads 8`, and `group` likewise.
+//! Tests the simulator's determinism, and runs a small number of seeds as a smoke test.
+//!
+//! For a long run, use `cargo run -p ozone-sim --release -- raft --count 100000 --threads 8`, or the same with `group`.
 
 mod group;
 mod raft;
@@ -8,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use ozone_sim::Failure;
 
-/// Runs seeds from 0 on, two at a time, and adds up their reports.
+/// Runs the first `seeds` seeds on two threads, and returns the sum of their reports.
 fn smoke<R: Default + Send>(seeds: u64, check: fn(u64, bool) -> Result<R, Failure>, add: fn(&mut R, &R)) -> R {
     let (next, total) = (AtomicU64::new(0), Mutex::new(R::default()));
     let run = || {
