@@ -6,26 +6,40 @@ use super::lexer::{code_only, without_test_items};
 type Layers = &'static [&'static [&'static str]];
 
 /// The source directory and the layers of each layered crate. The crate's `lib.rs` describes the layers.
-const CRATES: &[(&str, Layers)] = &[(
-    "datanode/src/",
-    &[
-        &["types", "disk_error", "throttle"],
-        &["format"],
-        &["replica_state"],
-        &["index"],
-        &["volume"],
-        &["segment"],
-        &["recovery"],
-        &["replica"],
-        &["store"],
-        &["background"],
-        &["startup"],
-        &["config", "identity", "metrics", "together"],
-        &["replication"],
-        &["service", "heartbeat"],
-        &["server"],
-    ],
-)];
+const CRATES: &[(&str, Layers)] = &[
+    (
+        "datanode/src/",
+        &[
+            &["types", "disk_error", "throttle"],
+            &["format"],
+            &["replica_state"],
+            &["index"],
+            &["volume"],
+            &["segment"],
+            &["recovery"],
+            &["replica"],
+            &["store"],
+            &["background"],
+            &["startup"],
+            &["config", "identity", "metrics", "together"],
+            &["replication"],
+            &["service", "heartbeat"],
+            &["server"],
+        ],
+    ),
+    (
+        "fs-gateway/src/",
+        &[
+            &["config", "error", "hadoop"],
+            &["message", "ticket"],
+            &["state"],
+            &["auth"],
+            &["namenode"],
+            &["rpc", "data", "webhdfs"],
+            &["server"],
+        ],
+    ),
+];
 
 /// Returns the findings for one file. `path` is relative to the workspace root.
 pub(super) fn check_file(path: &str, text: &str) -> Vec<String> {
