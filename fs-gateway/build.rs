@@ -1,4 +1,4 @@
-//! Compiles Hadoop's messages with `protox`, so that no `protoc` need be installed.
+//! Compiles Hadoop's protobuf messages with `protox`, so that the build does not need `protoc`.
 
 const FILE: &str = "proto/hadoop.proto";
 

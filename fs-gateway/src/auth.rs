@@ -1,4 +1,4 @@
-//! Who a client is: the owner of its delegation token, or else who it claims to be, where claims are believed.
+//! Client authentication: by delegation token, or by the claimed user name if SIMPLE authentication is allowed.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,40 +12,40 @@ use crate::config::Config;
 use crate::error::{Answer, Exception, Fault};
 use crate::state::Gateway;
 
-/// Why a client is taken for its user.
+/// The way in which a client authenticated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Proof {
-    /// It says so, and could as well name an admin.
+    /// SIMPLE authentication: the client states a user name, which is not verified and can be an admin's.
     Claim,
-    /// It holds a token of that user.
+    /// The client presented a valid delegation token of the user.
     Token { is_admin: bool },
 }
 
-/// Decides whether a client at `peer` is believed without a token.
+/// Checks that a client at `peer` may use SIMPLE authentication: it must be on loopback, and security must be disabled.
 pub(crate) fn believe(config: &Config, peer: IpAddr) -> Answer<Proof> {
     if config.security_enabled || !peer.to_canonical().is_loopback() {
-        let text = "SIMPLE authentication is not enabled: a delegation token is needed (`ozone sh token get`)";
+        let text = "SIMPLE authentication is not enabled: use a delegation token (see `ozone sh token get`)";
         return Err(Fault::new(Exception::AccessControl, text));
     }
     Ok(Proof::Claim)
 }
 
-/// The user that a client without a token claims to be, where it is believed.
+/// Authenticates a client without a token as the user that it claims to be, if SIMPLE authentication is allowed.
 pub(crate) fn claimed(config: &Config, peer: IpAddr, user: &str) -> Answer<(Arc<str>, Proof)> {
     let proof = believe(config, peer)?;
     if user.len() > USER_LENGTH_MAX {
-        let text = format!("a user name of {} bytes; {USER_LENGTH_MAX} are the most", user.len());
+        let text = format!("a user name of {} bytes exceeds the maximum of {USER_LENGTH_MAX}", user.len());
         return Err(Fault::new(Exception::IllegalArgument, text));
     }
     Ok((user.into(), proof))
 }
 
-/// `alice@REALM` and `alice/host@REALM` are alice.
+/// Returns the user name of a Kerberos principal: `alice` for both `alice@REALM` and `alice/host@REALM`.
 pub(crate) fn short_name(principal: &str) -> &str {
     principal.split(['/', '@']).next().unwrap_or_default()
 }
 
-/// A token that is valid. A client has yet to show that it knows the password.
+/// A delegation token that the OM reports as valid. The client must still prove that it knows the password.
 pub(crate) struct ValidToken {
     pub identifier: Bytes,
     pub password: Bytes,
@@ -53,7 +53,7 @@ pub(crate) struct ValidToken {
     pub proof: Proof,
 }
 
-/// Asks the key-space manager for a token.
+/// Looks up a delegation token in the OM by its identifier.
 pub(crate) async fn find_token(gateway: &Gateway, identifier: Bytes) -> Answer<ValidToken> {
     let owner = Identifier::decode(&identifier)?.owner.into();
     let found = gateway.fs.client().lookup_token(&gateway.context(""), LookupToken { identifier }).await?;

@@ -1,8 +1,8 @@
-//! The one map from our errors to the exceptions that Hadoop's clients know.
+//! Maps O3's errors to the Java exceptions that Hadoop clients expect.
 
 use ozone_common::{Error, ErrorCode};
 
-/// An exception as a server of HDFS throws it.
+/// A type of exception that an HDFS server throws.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Exception {
     FileNotFound,
@@ -25,7 +25,7 @@ pub(crate) enum Exception {
 }
 
 impl Exception {
-    /// Its class in Java.
+    /// Returns the fully qualified name of the Java class.
     pub const fn class(self) -> &'static str {
         match self {
             Self::FileNotFound => "java.io.FileNotFoundException",
@@ -48,7 +48,7 @@ impl Exception {
         }
     }
 
-    /// The exception for an error.
+    /// Returns the exception that corresponds to an error code.
     pub const fn of(code: ErrorCode) -> Self {
         use ErrorCode as E;
         match code {
@@ -75,7 +75,8 @@ impl Exception {
             E::SnapshotNotFound | E::SnapshotAlreadyExists | E::ContainsSnapshot | E::NotSnapshottable => {
                 Self::Snapshot
             }
-            // The client library repeated them until the deadline; whoever asks has more time.
+            // The client library has already retried these until its deadline, but the HDFS client may retry for
+            // longer.
             E::Overloaded
             | E::Unavailable
             | E::NotLeader
@@ -123,7 +124,7 @@ impl Exception {
     }
 }
 
-/// What is told to a client of Hadoop.
+/// An error that is sent to a Hadoop client, which sees it as a `RemoteException`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Fault {
     pub exception: Exception,
@@ -135,17 +136,17 @@ impl Fault {
         Self { exception, message: message.into() }
     }
 
-    /// What HDFS says where nothing is at a path; clients look for these words.
+    /// Returns the error for a path that does not exist. The message is HDFS's, because clients match on it.
     pub fn missing(path: &str) -> Self {
         Self::new(Exception::FileNotFound, format!("File does not exist: {path}"))
     }
 
-    /// What it says of a directory where a file is needed.
+    /// Returns HDFS's error for a directory at a path that must be a file.
     pub fn not_a_file(path: &str) -> Self {
         Self::new(Exception::FileNotFound, format!("Path is not a file: {path}"))
     }
 
-    /// The same with the path that was asked for, in HDFS's words where it has some.
+    /// Converts `error` and adds the requested path. Uses HDFS's message if HDFS has one for the error.
     pub fn at(error: Error, path: &str) -> Self {
         match (error.code, Exception::of(error.code)) {
             (ErrorCode::NotAFile, _) => Self::not_a_file(path),

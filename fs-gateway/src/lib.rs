@@ -1,12 +1,14 @@
-//! Buckets for whoever speaks HDFS: stateless, and any of several will do.
+//! The filesystem gateway serves buckets over HDFS and WebHDFS. It stores no state, so any gateway can serve any
+//! client.
 //!
 //! ```text
 //!   hdfs://     ──▶ rpc/: Hadoop's RPC ──▶ namenode/: ClientProtocol ──┐
 //!               ──▶ data/: the data transfer protocol ─────────────────┼──▶ ozone_client::fs ──▶ the cluster
 //!   webhdfs://  ──▶ webhdfs/: REST ────────────────────────────────────┘
 //! ```
-//! To clients of HDFS this process is name node and datanode at once. A file has one "replica" for them, here: how many there really are, or shards, is the
-//! cluster's business. Where a block's bytes are stands in its token (`ticket.rs`), so that every gateway can serve it.
+//! To an HDFS client, the gateway is both the NameNode and a DataNode. The client sees only gateways as the locations
+//! of a block; the cluster manages the real replicas or shards. A block token (`block_token.rs`) identifies the file
+//! and byte range of its block, so any gateway can serve the block.
 //!
 //! # Layers
 //!
@@ -19,7 +21,7 @@
 //! | `namenode` | The `ClientProtocol` operations, which both `rpc` and `webhdfs` call |
 //! | `auth` | Authentication by claimed user name or delegation token |
 //! | `state` | The state that all connections share: client, memory budgets, caches, topology and standby buffers |
-//! | `message`, `ticket` | Memory limits for single messages; block tokens |
+//! | `message`, `block_token` | Memory limits for single messages; block tokens |
 //! | `config`, `error`, `hadoop` | Settings, Hadoop's exceptions and the generated protobuf types |
 
 mod auth;
@@ -36,7 +38,7 @@ mod state;
 mod ticket;
 mod webhdfs;
 
-/// Hadoop's messages.
+/// The generated types of Hadoop's protobuf messages.
 mod hadoop {
     #![allow(missing_docs, clippy::all)]
     include!(concat!(env!("OUT_DIR"), "/hadoop.rs"));

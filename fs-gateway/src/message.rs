@@ -11,9 +11,11 @@ use prost::encoding::{DecodeContext, decode_key, skip_field};
 
 use crate::error::{Answer, Exception, Fault};
 
-/// Room that a length is believed for before its bytes came. What needs more counts for the gateway's memory.
+/// Maximum size in bytes of a message that needs no memory reservation. This is also the most that is allocated on the
+/// strength of a declared length, before the data arrives.
 pub(crate) const TRUSTED: usize = 64 << 10;
-/// LIMIT: fields of a part, of which each entry of a list is one: its two bytes can be hundreds once they are decoded.
+/// LIMIT: maximum number of fields in a message, counting each list entry as one field. An entry of two encoded bytes
+/// can take hundreds of bytes once decoded.
 pub(crate) const FIELDS_MAX: usize = 1024;
 
 /// The reason why a message cannot be decoded.
@@ -32,12 +34,15 @@ pub(crate) fn part_within<M: Message + Default>(frame: &mut Bytes, fields_max: u
     let malformed = |error: prost::DecodeError| Malformed(error.to_string());
     let length = prost::decode_length_delimiter(&mut *frame).map_err(malformed)?;
     if length > frame.remaining() {
-        return Err(Malformed(format!("a part of {length} bytes in a message with {} left", frame.remaining())));
+        return Err(Malformed(format!(
+            "a message of {length} bytes exceeds the {} bytes left in its frame",
+            frame.remaining()
+        )));
     }
     let part = frame.split_to(length);
-    // A field has at least two bytes, so a small part need not be looked at.
+    // A field takes at least two bytes, so a small message cannot exceed the limit.
     if length > 2 * fields_max && has_more_fields(&part, fields_max).map_err(malformed)? {
-        return Err(Malformed(format!("more than {fields_max} fields and entries")));
+        return Err(Malformed(format!("the message has more than {fields_max} fields and list entries")));
     }
     M::decode(part).map_err(malformed)
 }
@@ -53,14 +58,15 @@ fn has_more_fields(mut part: &[u8], most: usize) -> Result<bool, prost::DecodeEr
     Ok(!part.is_empty())
 }
 
-/// Makes a large answer count for `memory` until it is dropped; refuses it where there is no room. It does not wait, since it would be uncounted meanwhile.
+/// Charges a large response to `memory` until the response is dropped. Fails if the memory is not available at once:
+/// the response is already allocated, so it would be unaccounted for during a wait.
 pub(crate) fn counted(answer: Bytes, memory: &Memory) -> Answer<Bytes> {
     if answer.len() <= TRUSTED {
         return Ok(answer);
     }
     match memory.reserve(answer.len() as u64).now_or_never() {
         Some(Ok(room)) => Ok(Bytes::from_owner(Counted { answer, _room: room })),
-        _ => Err(Fault::new(Exception::Retriable, "too many large answers are on their way; try again later")),
+        _ => Err(Fault::new(Exception::Retriable, "too many large responses are in flight; try again later")),
     }
 }
 
@@ -87,7 +93,7 @@ mod tests {
     async fn a_large_answer_has_room_until_it_is_sent_and_waits_for_none() {
         let memory = Memory::new(ByteSize::mib(1), Duration::from_secs(3600), metrics::Counter::noop());
         let answer = |length: usize| counted(vec![0_u8; length].into(), &memory);
-        let unsent = answer(2 << 20).expect("one that is alone may have any size");
+        let unsent = answer(2 << 20).expect("a single response may exceed the budget");
         assert_eq!(unsent.len(), 2 << 20);
         assert!(answer(TRUSTED + 1).is_err());
         assert!(answer(TRUSTED).is_ok());

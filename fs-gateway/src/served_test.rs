@@ -1,4 +1,5 @@
-//! docs/reference/hdfs-compatibility.md names what is served; `OZONE_KEEP=1` writes it there.
+//! Checks that docs/reference/hdfs-compatibility.md lists the supported RPC methods and WebHDFS operations. Run the
+//! test with `OZONE_KEEP=1` to regenerate the lists.
 
 use std::path::Path;
 
@@ -6,7 +7,7 @@ use crate::namenode::METHODS;
 use crate::webhdfs::OPERATIONS;
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the file is the repository's")]
+#[expect(clippy::disallowed_methods, reason = "the test reads and updates a file in the repository")]
 fn the_documentation_lists_what_is_served() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/hdfs-compatibility.md");
     let mut text = std::fs::read_to_string(&path).unwrap();
@@ -25,7 +26,7 @@ fn the_documentation_lists_what_is_served() {
         let is_kept = std::env::var_os("OZONE_KEEP").is_some();
         assert!(
             is_kept || there == list,
-            "docs/reference/hdfs-compatibility.md is behind: run this test with OZONE_KEEP=1"
+            "docs/reference/hdfs-compatibility.md is out of date: run this test with OZONE_KEEP=1"
         );
         text = format!("{before}{mark}{list}\n\n{after}");
     }

@@ -1,6 +1,8 @@
-//! What a block token holds: which bytes it is for, so that whichever gateway is asked for a block finds it without having been told.
+//! HDFS block tokens. A token identifies the file and byte range of its block, so any gateway can serve the block
+//! without shared state.
 //!
-//! Clients of HDFS carry the token from the name node to a datanode and never look into it. It is sealed with HMAC-SHA-256 under a key of the cluster.
+//! An HDFS client passes the token from the NameNode to a DataNode and never parses it. The token is signed with
+//! HMAC-SHA-256 under a key that all gateways of the cluster share.
 
 use bytes::Bytes;
 use ozone_client::proto::om::v1::BucketAddress;
@@ -10,46 +12,47 @@ use ring::hmac;
 
 use crate::hadoop::Token;
 
-/// How long one is good for: as long as a block token of HDFS.
+/// Time for which a block token is valid. This is HDFS's default.
 pub(crate) const LIFE_MS: u64 = 10 * 3_600_000;
-/// Its kind, which no client knows, so that none tries to read it.
+/// The token's kind. No client knows this kind, so no client tries to parse the token.
 const KIND: &str = "ozone-block";
 
-/// See the module. Tags 1–12 in use.
+/// The signed contents of an HDFS block token. Tags 1–12 are in use.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Ticket {
     #[prost(string, tag = "1")]
     pub volume: String,
     #[prost(string, tag = "2")]
     pub bucket: String,
-    /// In the bucket.
+    /// The file's path within the bucket.
     #[prost(bytes = "bytes", tag = "3")]
     pub path: Bytes,
-    /// Of reads: the bytes are these, as `KeyInfo::content` tells them apart.
+    /// For reads: the ID of the file's content (`KeyInfo::content`), which detects that the file was replaced.
     #[prost(uint64, tag = "4")]
     pub content: u64,
-    /// Where in the file the block begins.
+    /// Offset of the block in the file.
     #[prost(uint64, tag = "5")]
     pub start: u64,
-    /// Of reads: bytes of the block.
+    /// For reads: length of the block in bytes.
     #[prost(uint64, tag = "6")]
     pub length: u64,
-    /// On whose behalf.
+    /// The user to whom the token was issued.
     #[prost(string, tag = "7")]
     pub user: String,
-    /// UTC.
+    /// Expiry time in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "8")]
     pub expires_ms: u64,
-    /// Of writes: the file's; 0 = it is for reading.
+    /// For writes: the file's lease. 0 means that the token is for reading.
     #[prost(uint64, tag = "9")]
     pub lease: u64,
-    /// Of writes: bytes after which a block is full; 0 = the block is recovered, and its file is asked.
+    /// For writes: the size in bytes at which the block is full. 0 means pipeline recovery, in which the OM supplies
+    /// the size.
     #[prost(uint64, tag = "10")]
     pub block_size: u64,
-    /// Of writes: how the file's bytes are kept, by number; 0 = as the bucket says.
+    /// For writes: the file's replication, as `Replication::number`. 0 means the bucket's replication.
     #[prost(uint32, tag = "11")]
     pub kept: u32,
-    /// Of writes: `host:port` of the second gateway of its pipeline; empty = there is none.
+    /// For writes: `host:port` of the standby gateway in the pipeline, or empty if there is no standby.
     #[prost(string, tag = "12")]
     pub standby: String,
 }
@@ -59,39 +62,40 @@ impl Ticket {
         BucketAddress { volume: self.volume.clone(), bucket: self.bucket.clone() }
     }
 
-    /// When it was made, UTC.
+    /// Returns the time at which the token was issued, in milliseconds since the Unix epoch.
     pub fn issued_ms(&self) -> u64 {
         self.expires_ms.saturating_sub(LIFE_MS)
     }
 
-    /// Of writes: whether the block's pipeline broke.
+    /// For writes: returns whether the token was issued for pipeline recovery.
     pub fn is_recovery(&self) -> bool {
         self.block_size == 0
     }
 
-    /// Of writes: grows with each block of a file, and with the block's recovery.
+    /// For writes: returns the writer's epoch, which increases with each block of the file and with a block's recovery.
     pub fn epoch(&self) -> u64 {
         self.start.saturating_mul(2).saturating_add(1 + u64::from(self.is_recovery()))
     }
 
-    /// As a client carries it.
+    /// Signs the claims and returns the token that is sent to the client.
     pub fn seal(&self, key: &hmac::Key) -> Token {
         let identifier = Bytes::from(self.encode_to_vec());
         let password = Bytes::copy_from_slice(hmac::sign(key, &identifier).as_ref());
         Token { identifier, password, kind: KIND.into(), service: String::new() }
     }
 
-    /// Reads one that a client brings.
+    /// Verifies a token that a client presents and returns its claims.
     ///
     /// # Errors
-    /// `InvalidToken`: none, not ours, or too old.
+    /// `InvalidToken` if the token is missing, has an invalid signature, is malformed or has expired.
     pub fn open(token: Option<&Token>, key: &hmac::Key, now_ms: u64) -> Result<Self, Error> {
-        let refuse = |why: &str| Error::new(ErrorCode::InvalidToken, format!("the block's token {why}"));
+        let refuse = |why: &str| Error::new(ErrorCode::InvalidToken, format!("the block token {why}"));
         let token = token.ok_or_else(|| refuse("is missing"))?;
         if hmac::verify(key, &token.identifier, &token.password).is_err() {
-            return Err(refuse("is not one of this cluster"));
+            return Err(refuse("has an invalid signature or is from another cluster"));
         }
-        let ticket = Self::decode(token.identifier.clone()).map_err(|_| refuse("does not read"))?;
+        let ticket =
+            Self::decode(token.identifier.clone()).map_err(|error| refuse(&format!("is malformed: {error}")))?;
         if ticket.expires_ms < now_ms {
             return Err(refuse("has expired"));
         }

@@ -1,45 +1,50 @@
-//! When the packets of a block are answered.
+//! Decides when to acknowledge the packets of a block write.
 //!
-//! A client counts on what was answered only where it waits for that: at the end of a block, or after a flush. It never says that it flushes. So the answer to the
-//! latest packet is held back until the next one comes; where none does, the client may be waiting, and all that came is made durable, and everybody's, first.
-//! One thread may also wait while another writes on: that shows in a packet that is not full with more behind it, and from then on nothing is answered before it is durable.
+//! An HDFS client relies on an acknowledgement for durability only when it waits for one: at the end of a block, or
+//! after `hflush`. The protocol does not signal a flush. The gateway therefore delays the acknowledgement of the latest
+//! packet until the next packet arrives. If none arrives, the client may be waiting, so the gateway first makes all
+//! received data durable and visible to readers.
+//!
+//! One client thread can also wait for a flush while another continues to write. The gateway detects this from a
+//! partial packet that is followed by more packets. From then on, it acknowledges only durable data.
 
 use std::time::Duration;
 
 use crate::state::is_hadoops;
 
-/// How long a packet that is not full, so the last before a flush or an end, waits for the end,
+/// Time to wait for the end of the block after a partial packet. A partial packet precedes a flush or the end.
 const FLUSH: Duration = Duration::from_millis(2);
-/// and a full one for the next: a flush may end with it, but the writer may be slow as well.
+/// Time to wait for the next packet after a full packet. A flush can end with a full packet, but the writer may also
+/// just be slow.
 const SLOW: Duration = Duration::from_millis(200);
-/// Bytes of data in a full packet, at least. Those of a client with the usual settings have 64,512.
+/// Minimum number of data bytes in a full packet. With default client settings, a full packet has 64,512.
 const FULL: usize = 60 << 10;
-/// Bytes of a plain stream that are answered together: each answer wakes the client.
+/// Number of bytes that are acknowledged together in a stream without flushes, because each response wakes the client.
 const BATCH: usize = 512 << 10;
-/// Answers held back at most; clients send up to 80 packets without any.
+/// Maximum number of delayed acknowledgements. Clients send up to 80 packets without an acknowledgement.
 const DUE_MAX: usize = 32;
 
-/// Packets whose answers are held back.
+/// The received packets of a block that are not yet acknowledged.
 #[derive(Default)]
 pub(super) struct Due {
     seqnos: Vec<i64>,
-    /// Bytes of the block's first full packet: all have as many.
+    /// Data length of the block's first full packet. All full packets have this length.
     full: Option<usize>,
-    /// The latest is not full.
+    /// Whether the latest packet is partial.
     is_short: bool,
-    /// Somebody flushes while others write, and will do so again.
+    /// Whether a client thread has flushed while others were writing. It is then expected to do so again.
     is_flushed: bool,
-    /// The client ends a block only once all its data was answered, so it is of no use to wait for the end.
+    /// Whether the client ends a block only after all data is acknowledged. Waiting for the end is then pointless.
     ends_late: bool,
 }
 
 impl Due {
-    /// Of the client of that name.
+    /// Creates an empty list for the client with the given HDFS client name.
     pub fn of(client: &str) -> Self {
         Self { ends_late: is_hadoops(client), ..Self::default() }
     }
 
-    /// How long the next packet is waited for before all is made durable; `None` where nothing is held back.
+    /// Returns how long to wait for the next packet before syncing, or `None` if no acknowledgement is pending.
     pub fn patience(&self) -> Option<Duration> {
         let patience = match self.is_short {
             true if self.ends_late => Duration::ZERO,
@@ -49,26 +54,28 @@ impl Due {
         (!self.seqnos.is_empty()).then_some(patience)
     }
 
-    /// Another packet came: those that nobody can be waiting for, once they are a batch.
+    /// Call when another packet arrives. Removes and returns the packets that can be acknowledged before they are
+    /// durable, because no flush waits for them. Returns nothing until these packets fill a batch.
     pub fn settled(&mut self) -> Vec<i64> {
         self.is_flushed |= self.is_short;
         let is_batch = self.seqnos.len() * self.full.unwrap_or(0) >= BATCH;
         if is_batch && !self.is_flushed { std::mem::take(&mut self.seqnos) } else { Vec::new() }
     }
 
-    /// A packet of so many bytes, of which each `stretch` has a checksum. A flush that ends where a full packet does cannot be told from none.
+    /// Records a packet with `length` bytes of data. A flush that ends exactly at the end of a full packet cannot be
+    /// detected.
     pub fn add(&mut self, seqno: i64, length: usize, stretch: usize) {
         self.seqnos.push(seqno);
         let may_be = length >= FULL && length.is_multiple_of(stretch.max(1));
         self.is_short = !may_be || length != *self.full.get_or_insert(length);
     }
 
-    /// Whether the client may soon wait for answers before it sends more.
+    /// Returns whether so many acknowledgements are pending that the client may soon stop sending.
     pub fn are_many(&self) -> bool {
         self.seqnos.len() >= DUE_MAX
     }
 
-    /// All of them, once it is known what became of their bytes.
+    /// Removes and returns all pending packets. Call once their data has been synced or the write has failed.
     pub fn take(&mut self) -> Vec<i64> {
         self.is_short = false;
         std::mem::take(&mut self.seqnos)
@@ -81,7 +88,7 @@ mod tests {
 
     const USUAL: usize = 64_512;
 
-    /// Packets of these lengths come without a pause; gives those that are answered before they are durable.
+    /// Simulates back-to-back packets of the given lengths. Returns the packets that are acknowledged before a sync.
     fn stream(due: &mut Due, first: i64, lengths: &[usize]) -> Vec<i64> {
         let mut answered = Vec::new();
         for (seqno, length) in (first..).zip(lengths) {
@@ -107,11 +114,11 @@ mod tests {
         assert!(stream(&mut due, 0, &[USUAL, 100]).is_empty());
         assert_eq!(due.patience(), Some(FLUSH));
         for seqno in 2..40 {
-            assert!(stream(&mut due, seqno, &[USUAL]).is_empty(), "1 may be somebody's flush");
+            assert!(stream(&mut due, seqno, &[USUAL]).is_empty(), "a flush may be waiting for packet 1");
             assert_eq!(due.are_many(), seqno >= 31);
         }
         assert_eq!(due.take(), (0..40).collect::<Vec<_>>());
-        assert!(stream(&mut due, 40, &[USUAL; 20]).is_empty(), "it may flush again, and with a full packet");
+        assert!(stream(&mut due, 40, &[USUAL; 20]).is_empty(), "a later flush may end with a full packet");
     }
 
     #[test]

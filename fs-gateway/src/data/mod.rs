@@ -1,6 +1,7 @@
-//! The data transfer protocol, version 28: to clients this is a datanode.
+//! HDFS's data transfer protocol, version 28. In this protocol the gateway acts as a DataNode.
 //!
-//! A connection carries one operation after the other; a block that is read ends with what the client made of it, and one that is written with its last answer.
+//! A connection carries one operation at a time. A block read ends with the client's read status, and a block write
+//! ends with the acknowledgement of the last packet.
 
 mod due;
 mod packet;
@@ -29,47 +30,47 @@ use crate::state::Gateway;
 use crate::ticket::Ticket;
 
 const VERSION: u16 = 28;
-/// Operations.
+/// Opcodes of the operations.
 const WRITE_BLOCK: u8 = 80;
 const READ_BLOCK: u8 = 81;
 const BLOCK_CHECKSUM: u8 = 85;
-/// Between gateways; none of HDFS.
+/// An extension that only gateways use with each other. HDFS has no such opcode.
 const STAND_BY: u8 = 120;
-/// Answers.
+/// Status codes of responses.
 const SUCCESS: u32 = 0;
 const ERROR: u32 = 1;
 const ERROR_CHECKSUM: u32 = 2;
 const ERROR_INVALID: u32 = 3;
 const ERROR_ACCESS_TOKEN: u32 = 5;
 const ERROR_UNSUPPORTED: u32 = 7;
-/// LIMIT: bytes of a request; it holds a path and names.
+/// LIMIT: maximum size of a request in bytes. A request contains only a path and some names.
 const REQUEST_MAX: usize = 64 << 10;
-/// How long a connection may wait for its next operation: longer than clients keep one.
+/// Time for which a connection may wait for its next operation. Clients cache idle connections for less than this.
 const IDLE: Duration = Duration::from_secs(30);
-/// How long the writer of a block may say nothing; clients send heartbeats every 30 s.
+/// Time for which the writer of a block may send nothing. Clients send a heartbeat every 30 s.
 const SILENCE: Duration = Duration::from_secs(300);
-/// How long a block that is under way may take to end when the gateway stops.
+/// Time that a block transfer in progress gets to finish when the gateway shuts down.
 const DRAIN: Duration = Duration::from_secs(60);
 
-/// A connection.
+/// A data transfer connection to a client or to another gateway.
 struct Wire {
     read: BufReader<OwnedReadHalf>,
     write: Paced<StallLimit<OwnedWriteHalf>>,
     pacing: Arc<Pacing>,
-    /// How long the client may take to finish a message, or to take one.
+    /// Time within which the peer must finish sending or receiving a message.
     stall: Duration,
 }
 
-/// What becomes of a connection after an operation.
+/// The action to take on a connection after an operation.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Next {
-    /// It may carry another.
+    /// Keep the connection open for another operation.
     Goes,
-    /// The client does not expect more.
+    /// Close the connection. The client expects no more data.
     Ends,
 }
 
-/// Serves one connection until the client or the gateway ends it.
+/// Serves one connection until the client closes it or the gateway shuts down.
 pub(crate) async fn serve(stream: TcpStream, gateway: Arc<Gateway>, shutdown: CancellationToken) -> io::Result<()> {
     let wire = Wire::new(stream, gateway.config.stall_timeout.duration())?;
     let drained = async {
@@ -78,20 +79,20 @@ pub(crate) async fn serve(stream: TcpStream, gateway: Arc<Gateway>, shutdown: Ca
     };
     tokio::select! {
         ended = wire.pacing.clone().scope(Box::pin(serve_operations(wire, &gateway, &shutdown))) => ended,
-        () = drained => Err(io::Error::new(io::ErrorKind::TimedOut, "a block did not end while the gateway was stopping")),
+        () = drained => Err(io::Error::new(io::ErrorKind::TimedOut, "block transfer timed out during shutdown")),
     }
 }
 
 async fn serve_operations(mut wire: Wire, gateway: &Gateway, shutdown: &CancellationToken) -> io::Result<()> {
     loop {
-        // A block that is under way is not cut off; whoever idles is.
+        // Shutdown closes idle connections, but does not interrupt a block transfer.
         let mut head = [0; 3];
         let waiting = shutdown.run_until_cancelled(timeout(IDLE, wire.read.read_exact(&mut head)));
         let Some(Ok(Ok(_))) = waiting.await else { return Ok(()) };
         let [high, low, operation] = head;
         let version = u16::from_be_bytes([high, low]);
         if version != VERSION {
-            let text = format!("data transfer version {version}; {VERSION} is spoken");
+            let text = format!("unsupported data transfer protocol version {version}; expected {VERSION}");
             return wire.refuse(&Error::new(ErrorCode::NotSupported, text)).await;
         }
         let next = match operation {
@@ -109,7 +110,7 @@ async fn serve_operations(mut wire: Wire, gateway: &Gateway, shutdown: &Cancella
             }
             STAND_BY => return shutdown.run_until_cancelled(stand_by(wire, gateway)).await.unwrap_or(Ok(())),
             other => {
-                let text = format!("operation {other} is not served");
+                let text = format!("unsupported data transfer operation {other}");
                 wire.refuse(&Error::new(ErrorCode::NotSupported, text)).await?;
                 Next::Ends
             }
@@ -120,11 +121,12 @@ async fn serve_operations(mut wire: Wire, gateway: &Gateway, shutdown: &Cancella
     }
 }
 
-/// Holds bytes for another gateway, and for its client should that die.
+/// Buffers write data as the standby of another gateway. If that gateway dies, keeps the data for the client's pipeline
+/// recovery.
 async fn stand_by(mut wire: Wire, gateway: &Gateway) -> io::Result<()> {
     let ticket = gateway.ticket_to_write(&wire.request().await?).map_err(io::Error::other)?;
     if ticket.standby.is_empty() {
-        return Err(io::Error::other("a block without a standby"));
+        return Err(io::Error::other("standby request rejected: the block token names no standby"));
     }
     let holding = gateway.holdings.begin(&ticket);
     let outcome = standby::fill(&holding, &mut wire).await;
@@ -136,14 +138,14 @@ async fn stand_by(mut wire: Wire, gateway: &Gateway) -> io::Result<()> {
 }
 
 impl Gateway {
-    /// What the token of a block says.
+    /// Verifies the block token in a request header and returns its claims.
     fn ticket(&self, header: &BaseHeader) -> Result<Ticket, Error> {
         Ticket::open(header.token.as_ref(), &self.key, self.env.clock.now_ms())
     }
 
     fn ticket_to_write(&self, header: &BaseHeader) -> Result<Ticket, Error> {
         match self.ticket(header)? {
-            Ticket { lease: 0, .. } => Err(Error::new(ErrorCode::InvalidToken, "the block's token is for reading")),
+            Ticket { lease: 0, .. } => Err(Error::new(ErrorCode::InvalidToken, "the block token is read-only")),
             ticket => Ok(ticket),
         }
     }
@@ -162,11 +164,11 @@ impl Wire {
     async fn request<M: Message + Default>(&mut self) -> io::Result<M> {
         match timeout(self.stall.min(MESSAGE_TIMEOUT_MAX), read_message(&mut self.read)).await {
             Ok(read) => read,
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the client sends only a part of a request")),
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a complete message")),
         }
     }
 
-    /// What an operation is asked with. The client is told where that is malformed.
+    /// Reads the request of an operation. If the request is malformed, also sends an error response to the client.
     async fn operation<M: Message + Default>(&mut self) -> io::Result<M> {
         let error = match self.request().await {
             Ok(request) => return Ok(request),
@@ -188,9 +190,9 @@ impl Wire {
         self.write.flush().await
     }
 
-    /// Says why an operation cannot be.
+    /// Sends the error response of a failed operation.
     async fn refuse(&mut self, error: &Error) -> io::Result<()> {
-        tracing::debug!(%error, "an operation on a block is refused");
+        tracing::debug!(%error, "data transfer operation failed");
         let status = match error.code {
             ErrorCode::InvalidToken => ERROR_ACCESS_TOKEN,
             ErrorCode::InvalidArgument => ERROR_INVALID,
@@ -201,7 +203,7 @@ impl Wire {
     }
 }
 
-/// A message with its length before it.
+/// Reads a protobuf message that is prefixed with its length as a varint.
 async fn read_message<M: Message + Default>(from: &mut (impl AsyncRead + Unpin)) -> io::Result<M> {
     let malformed = |text: String| io::Error::new(io::ErrorKind::InvalidData, text);
     let mut length = 0;
@@ -213,7 +215,7 @@ async fn read_message<M: Message + Default>(from: &mut (impl AsyncRead + Unpin))
         }
     }
     if length > REQUEST_MAX {
-        return Err(malformed(format!("a request of {length} bytes")));
+        return Err(malformed(format!("a request of {length} bytes exceeds the maximum of {REQUEST_MAX}")));
     }
     let mut bytes = vec![0; length];
     from.read_exact(&mut bytes).await?;
@@ -242,7 +244,7 @@ mod tests {
     #[tokio::test]
     async fn a_malformed_request_is_answered() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        // No message, and one of 2 MiB.
+        // Bytes that are not valid protobuf, and a declared length of 2 MiB.
         for junk in [[2_u8, 0xff, 0xff], [0xff, 0xff, 0x7f]] {
             let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
             let mut wire = Wire::new(listener.accept().await.unwrap().0, IDLE).unwrap();

@@ -1,4 +1,4 @@
-//! Packets of blocks: lengths, a header, the checksums of the data, the data.
+//! Encodes and decodes the packets that carry block data. A packet has this layout:
 //!
 //! ```text
 //!   4 bytes: 4 + checksums + data │ 2 bytes: header │ PacketHeader │ checksums │ data
@@ -18,21 +18,22 @@ use tokio::time::timeout;
 
 use crate::hadoop::{Checksum, PacketHeader};
 
-/// LIMIT: bytes of a packet, as HDFS bounds them.
+/// LIMIT: maximum size of a packet in bytes, as in HDFS.
 const PACKET_MAX: usize = 16 << 20;
-/// A larger one counts for the gateway's memory.
+/// Maximum size in bytes of a packet that needs no memory reservation.
 const USUAL_MAX: usize = 128 << 10;
 const HEADER_MAX: usize = 64;
-/// Bytes of a checksum.
+/// Size of one checksum in bytes.
 const CRC: usize = 4;
-/// `type` of checksums.
+/// Values of `Checksum::type`.
 pub(super) const NO_CHECKSUM: u32 = 0;
 pub(super) const CRC32: u32 = 1;
 pub(super) const CRC32C: u32 = 2;
-/// Of those that are sent. A client takes what it is told, so it gets those that are stored.
+/// The checksum format of outgoing packets. Clients accept the format that the server announces, so the gateway sends
+/// the stored checksums.
 pub(super) const CHECKSUM: Checksum = Checksum { r#type: CRC32C, bytes_per_checksum: BYTES_PER_CHECKSUM as u32 };
 
-/// One that came.
+/// A received packet.
 pub(super) struct Packet {
     pub header: PacketHeader,
     pub checksums: Bytes,
@@ -44,7 +45,8 @@ fn malformed(text: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text.into())
 }
 
-/// Reads the next one. Once its header has come and there is room, all the rest has to come within `stall`.
+/// Reads the next packet. Once the header has arrived and memory is reserved, the rest of the packet must arrive within
+/// `stall_timeout`.
 pub(super) async fn read(
     stream: &mut (impl AsyncRead + Unpin),
     memory: &Memory,
@@ -53,12 +55,13 @@ pub(super) async fn read(
     let payload = stream.read_u32().await? as usize;
     let header = usize::from(stream.read_u16().await?);
     if !(4..=PACKET_MAX).contains(&payload) || header > HEADER_MAX {
-        return Err(malformed(format!("a packet of {payload} bytes with a header of {header}")));
+        return Err(malformed(format!("invalid packet: payload of {payload} bytes, header of {header} bytes")));
     }
     let header = PacketHeader::decode(take(stream, header).await?).map_err(|error| malformed(error.to_string()))?;
     let length = usize::try_from(header.data_len).ok().filter(|length| *length <= payload - 4);
-    let length =
-        length.ok_or_else(|| malformed(format!("{} bytes of data in a packet of {payload}", header.data_len)))?;
+    let length = length.ok_or_else(|| {
+        malformed(format!("invalid packet: {} data bytes in a payload of {payload}", header.data_len))
+    })?;
     let _room = match payload {
         ..=USUAL_MAX => None,
         _ => Some(memory.reserve(payload as u64).await.map_err(io::Error::other)?),
@@ -83,55 +86,55 @@ async fn take(stream: &mut (impl AsyncRead + Unpin), length: usize) -> io::Resul
 }
 
 impl Packet {
-    /// Where in the block its data begins; beyond any where it says nonsense.
+    /// Returns the offset of the packet's data in the block, or `u64::MAX` if the header has a negative offset.
     pub fn offset(&self) -> u64 {
         u64::try_from(self.header.offset_in_block).unwrap_or(u64::MAX)
     }
 
-    /// Compares the data with its checksums.
+    /// Verifies the data against the packet's checksums.
     pub fn verify(&self, by: &Checksum) -> io::Result<()> {
         let size = by.bytes_per_checksum.max(1) as usize;
         let crcs = match by.r#type {
             NO_CHECKSUM => return Ok(()),
             _ if self.checksums.len() != CRC * self.data.len().div_ceil(size) => {
                 return Err(malformed(format!(
-                    "{} checksums for {} bytes",
+                    "invalid packet: {} checksums for {} bytes",
                     self.checksums.len() / CRC,
                     self.data.len()
                 )));
             }
             CRC32 => self.data.chunks(size).map(crc32).collect(),
             CRC32C => windows_of_size(&self.data, size),
-            other => return Err(malformed(format!("checksums of type {other} are not known"))),
+            other => return Err(malformed(format!("unsupported checksum type {other}"))),
         };
         match self.checksums.as_chunks::<CRC>().0.iter().map(|crc| u32::from_be_bytes(*crc)).eq(crcs) {
             true => Ok(()),
             false => {
-                let text = "the bytes are not those that their checksum was made of";
+                let text = "packet data does not match its checksum";
                 Err(io::Error::new(io::ErrorKind::InvalidData, Error::new(ErrorCode::ChecksumMismatch, text)))
             }
         }
     }
 }
 
-/// One to be sent, with [`CHECKSUM`].
+/// Encodes an outgoing packet, computing its checksums in the [`CHECKSUM`] format.
 pub(super) fn of(header: PacketHeader, data: Bytes) -> impl Buf {
     let crcs = windows(&data);
     of_summed(header, data, &crcs)
 }
 
-/// The same where the checksums are known.
+/// Encodes an outgoing packet whose checksums are already computed.
 pub(super) fn of_summed(header: PacketHeader, data: Bytes, crcs: &[u32]) -> impl Buf + use<> {
     head(&PacketHeader { data_len: data.len() as i32, ..header }, crcs).chain(data)
 }
 
-/// All of a packet but its data.
+/// Encodes the part of a packet that precedes the data: lengths, header and checksums.
 fn head(header: &PacketHeader, crcs: &[u32]) -> Bytes {
     let (own, sums) = (header.encoded_len(), crcs.len() * CRC);
     let mut head = BytesMut::with_capacity(4 + 2 + own + sums);
     head.put_u32((4 + sums) as u32 + header.data_len as u32);
     head.put_u16(own as u16);
-    header.encode(&mut head).expect("a buffer grows");
+    header.encode(&mut head).expect("BytesMut grows as needed");
     crcs.iter().for_each(|crc| head.put_u32(*crc));
     head.freeze()
 }

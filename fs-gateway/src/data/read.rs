@@ -1,4 +1,4 @@
-//! Blocks read, and their checksums.
+//! The `READ_BLOCK` and `BLOCK_CHECKSUM` operations.
 
 use std::io;
 use std::ops::Range;
@@ -26,18 +26,19 @@ use crate::hadoop::{
 use crate::state::{Download, Gateway, Named, STREAM};
 use crate::ticket::Ticket;
 
-/// Bytes of data in a packet at most. Clients hold one at a time.
+/// Maximum number of data bytes in an outgoing packet. Clients buffer one packet at a time.
 const PACKET: usize = 256 << 10;
-/// `block_checksum_type`: one CRC of all bytes.
+/// The `block_checksum_type` that requests a single CRC over all bytes.
 const COMPOSITE_CRC: u32 = 2;
 /// LIMIT: bytes ahead of a sequential reader that stay readable if the file is overwritten or deleted.
 const LEASED_MAX: u64 = 32 << 30;
-/// A read of more than this, up to the end of its block, is taken for a sequential one.
+/// A read counts as sequential if it is longer than this many bytes and extends to the end of its block.
 const SEQUENTIAL_MIN: u64 = 256 << 10;
 /// How long the rest of a file stays leased after a client has read a block to its end.
 const NEXT_BLOCK_WITHIN: Duration = Duration::from_secs(10);
 
-/// Begins to read a range of a block. Also returns the download that must be kept for the blocks after this one.
+/// Opens a reader for a range of a block. Also returns the download that the caller must keep alive for the following
+/// blocks.
 async fn open(
     gateway: &Gateway,
     header: &BaseHeader,
@@ -46,7 +47,7 @@ async fn open(
     let ticket = gateway.ticket(header)?;
     let range = range.unwrap_or(0..ticket.length);
     if ticket.lease != 0 || range.start > range.end || range.end > ticket.length {
-        return Err(Error::invalid(format!("bytes {range:?} of a block of {}", ticket.length)));
+        return Err(Error::invalid(format!("cannot read range {range:?} of a block of {} bytes", ticket.length)));
     }
     let is_sequential = range.end == ticket.length && range.end - range.start > SEQUENTIAL_MIN;
     let range = ticket.start + range.start..ticket.start + range.end;
@@ -57,7 +58,7 @@ async fn open(
     {
         Some(download) => download,
         None => {
-            // The rest of the block, or of the file, will be asked for next.
+            // The client is expected to request the rest of the block, or of the file, next.
             let ahead = if is_sequential { range.end + LEASED_MAX } else { range.end };
             let found = locate(gateway, &ctx, &ticket, &name, range.start..ahead).await?;
             let leased = range.start..ahead.min(length_of(&found));
@@ -72,9 +73,9 @@ async fn open(
     let goes_on = is_sequential && range.end < download.range.end;
     let found = match is_fresh(&download.found, gateway.env.clock.now_ms()) {
         true => download.found.clone(),
-        // If the file is gone, the reader finds its blocks through the lease.
+        // If the file was deleted, the reader finds its blocks through the read lease.
         false => locate(gateway, &ctx, &ticket, &name, range.clone()).await.unwrap_or_else(|error| {
-            tracing::debug!(%error, "a file that is being read was not found again; reading on under its lease");
+            tracing::debug!(%error, "failed to refresh block locations; continuing under the read lease");
             download.found.clone()
         }),
     };
@@ -82,7 +83,7 @@ async fn open(
     Ok((reader, goes_on.then_some(download)))
 }
 
-/// Finds the blocks of `range`, which may reach beyond the file, and those of the rest of the ticket's block.
+/// Looks up the stored blocks of `range`, which may extend beyond the file, and of the rest of the token's HDFS block.
 async fn locate(
     gateway: &Gateway,
     ctx: &CallContext,
@@ -121,7 +122,7 @@ fn length_of(found: &KeyFound) -> u64 {
     found.info.as_ref().map_or(0, |info| info.length)
 }
 
-/// Waits until the client has taken the last packet, and keeps the reader within the flow's window meanwhile.
+/// Waits until the client has received the last packet sent, and keeps the reader within the flow's window meanwhile.
 async fn wait_for_client(wire: &mut Wire, flow: &mut Flow, reader: &mut KeyReader) -> io::Result<()> {
     std::future::poll_fn(|cx| {
         let flushed = Pin::new(&mut wire.write).poll_flush(cx)?;
@@ -133,14 +134,14 @@ async fn wait_for_client(wire: &mut Wire, flow: &mut Flow, reader: &mut KeyReade
     .await
 }
 
-/// Whether it says where the bytes of a range are.
+/// Returns whether `found` has the locations of all bytes in `range`.
 fn covers(found: &KeyFound, range: &Range<u64>) -> bool {
     let (Some(first), Some(last)) = (found.blocks.first(), found.blocks.last()) else { return found.is_inline };
     let end = last.offset + last.block.as_ref().map_or(0, |block| block.length);
     first.offset <= range.start && range.end <= end
 }
 
-/// Sends a range of a block.
+/// Handles `READ_BLOCK`: sends a range of a block to the client.
 pub(super) async fn read_block(wire: &mut Wire, gateway: &Gateway, request: OpReadBlock) -> io::Result<Next> {
     let OpReadBlock { header, offset, len, .. } = request;
     let block = header.base_header;
@@ -165,7 +166,8 @@ pub(super) async fn read_block(wire: &mut Wire, gateway: &Gateway, request: OpRe
         ..PacketHeader::default()
     };
     let end = |at, seqno| packet::of(header(at, seqno, true), Bytes::new());
-    // The answer goes with the first packet and the end with the last: a small read wakes its client once.
+    // Send the response with the first data packet and the end marker with the last, so that a small read wakes the
+    // client only once.
     let mut before = Bytes::from(prost::Message::encode_length_delimited_to_vec(&answer));
     let mut opened_at = offset;
     loop {
@@ -173,15 +175,15 @@ pub(super) async fn read_block(wire: &mut Wire, gateway: &Gateway, request: OpRe
         let (mut piece, crcs) = match reader.next_summed().await {
             Ok(Some(piece)) => piece,
             Ok(None) => break,
-            // Its tokens ended under way, and the file may have another path by now.
+            // The datanode tokens expired during the read, and the file may have been renamed since it was opened.
             Err(error) if error.code == ErrorCode::KeyChanged && at > opened_at => {
                 (reader, download) = open(gateway, &block, Some(at..offset + len)).await.map_err(io::Error::other)?;
                 opened_at = at;
                 continue;
             }
             Err(error) => {
-                // The client sees the stream end, and asks for the rest elsewhere or anew.
-                tracing::warn!(%error, "a block of a client of HDFS cannot be read on");
+                // The client sees the stream end, and requests the rest again from this or another gateway.
+                tracing::warn!(%error, "failed to read a block for an HDFS client; closing the connection");
                 return Ok(Next::Ends);
             }
         };
@@ -197,12 +199,12 @@ pub(super) async fn read_block(wire: &mut Wire, gateway: &Gateway, request: OpRe
             }
         }
     }
-    // The client may take its time to say what it made of the bytes.
+    // Release the buffers first, because the client may be slow to send its read status.
     drop((reader, flow));
     if len == 0 {
         wire.send(before.chain(end(at, seqno))).await?;
     }
-    // One that has read enough closes the connection instead.
+    // A client that needs no more data closes the connection instead of sending a status.
     let status = timeout(wire.stall, read_message::<ClientReadStatus>(&mut wire.read)).await;
     if let Some(download) = download {
         tokio::spawn(async move {
@@ -213,11 +215,11 @@ pub(super) async fn read_block(wire: &mut Wire, gateway: &Gateway, request: OpRe
     Ok(if matches!(status, Ok(Ok(_))) { Next::Goes } else { Next::Ends })
 }
 
-/// Computes a block's checksum.
+/// Handles `BLOCK_CHECKSUM`: reads a block and sends its checksum to the client.
 pub(super) async fn checksum(wire: &mut Wire, gateway: &Gateway, request: OpBlockChecksum) -> io::Result<Next> {
     let OpBlockChecksum { header, block_checksum_options } = request;
     let summed = async {
-        // Of a file's beginning clients ask for less than the last block.
+        // For the checksum of a file's prefix, the client requests only a part of the last block.
         let length = header.block.num_bytes();
         let _memory = gateway.memory.reserve(if length > 0 { STREAM.min(length) } else { STREAM }).await?;
         let (mut reader, _) = open(gateway, &header, (length > 0).then_some(0..length)).await?;

@@ -1,13 +1,15 @@
-//! A second gateway holds what the first answered before it was durable, so that a write outlives either.
+//! The standby protocol. A second gateway buffers the data that the first gateway acknowledges before it is durable, so
+//! that a write survives the failure of either gateway.
 //!
 //! ```text
 //!   client ──packets──▶ gateway ──▶ datanodes, OM
-//!     ┆                    │ Standby: what is answered early; "let go" once it is durable
+//!     ┆                    │ Standby: data that is acknowledged early; released once durable
 //!     ┆ pipeline recovery  ▼
-//!     └╌╌╌╌╌╌╌╌╌╌╌╌╌╌▶ standby: Holdings, in memory
+//!     └╌╌╌╌╌╌╌╌╌╌╌╌╌╌▶ standby: StandbyBuffers, in memory
 //! ```
-//! A client forgets what was answered and sends the rest again to what is left of its pipeline. Invariant, while the standby is reached: every byte that was answered is in
-//! the file or in its holdings. Small files and logs that are flushed are answered only once durable, so they cost the standby nothing.
+//! In pipeline recovery, a client resends only its unacknowledged packets to the remaining gateway. The invariant is
+//! that, while the standby is reachable, every acknowledged byte is in the file or in the standby's buffers. Small
+//! files and flushed logs are acknowledged only once they are durable, so they put no load on the standby.
 
 use std::io;
 use std::time::Duration;
@@ -21,19 +23,21 @@ use super::{SILENCE, STAND_BY, SUCCESS, VERSION, Wire};
 use crate::hadoop::{BaseHeader, PacketHeader, PipelineAck};
 use crate::state::standby_buffers::{Holding, Piece};
 
-/// LIMIT: bytes of a file that a standby holds; then they are made durable.
+/// LIMIT: maximum number of bytes that a standby buffers for one file. At this size the writing gateway syncs the file.
 pub(super) const HELD_MAX: u64 = 32 << 20;
-/// How long a standby may take for a step before the block goes on without it; far less than a client waits.
+/// Timeout of each exchange with the standby, after which the write continues without it. This is far below the
+/// client's timeout.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How long bytes are kept for a client whose gateway is gone: longer than it takes to notice (70 s).
+/// Time for which the standby keeps its data after the writing gateway fails. A client takes up to 70 s to notice the
+/// failure.
 pub(super) const KEPT_FOR: Duration = Duration::from_secs(120);
 
-/// The standby of a block, as the gateway that writes it sees it.
+/// The writing gateway's handle to the standby of a block.
 pub(super) struct Standby {
     address: String,
     block: BaseHeader,
     unsent: Vec<Piece>,
-    /// While it holds something.
+    /// The connection, which is open only while the standby has buffered data.
     wire: Option<Wire>,
 }
 
@@ -42,12 +46,12 @@ impl Standby {
         Self { address, block, unsent: Vec::new(), wire: None }
     }
 
-    /// More bytes came.
+    /// Queues received data for the next [`Self::replicate`].
     pub fn add(&mut self, offset: u64, bytes: Bytes) {
         self.unsent.push((offset, bytes));
     }
 
-    /// Returns once it holds all that came.
+    /// Sends all queued data and waits until the standby confirms that it has buffered the data.
     pub async fn hold(&mut self) -> io::Result<()> {
         let mut wire = match self.wire.take() {
             Some(wire) => wire,
@@ -71,21 +75,21 @@ impl Standby {
         Ok(wire)
     }
 
-    /// All that came is durable.
+    /// Tells the standby to drop its data. Call once all received data is durable.
     pub async fn release(&mut self) {
         self.unsent.clear();
         if let Some(mut wire) = self.wire.take() {
             let end = PacketHeader { last_packet_in_block: true, ..PacketHeader::default() };
-            // Where it does not hear that, it lets go later by itself.
+            // If this packet is lost, the standby drops the data after its retention time.
             wire.send(packet::of(end, Bytes::new())).await.ok();
         }
     }
 }
 
-/// Takes bytes until they are not needed any more, or there is no room for them.
+/// Receives data into `buffer` until the writing gateway releases it or the standby's memory is exhausted.
 ///
 /// # Errors
-/// The other gateway is gone: its client may come for them.
+/// Fails if the connection to the writing gateway is lost. Its client may then need the data for pipeline recovery.
 pub(super) async fn fill(holding: &Holding<'_>, wire: &mut Wire) -> io::Result<()> {
     loop {
         let packet = timeout(SILENCE, packet::read(&mut wire.read, holding.memory(), wire.stall)).await??;
@@ -112,7 +116,7 @@ mod tests {
     use crate::state::standby_buffers::Holdings;
     use crate::ticket::Ticket;
 
-    /// Runs both ends; gives whether the standby was let go, and what it holds then.
+    /// Runs `writer` against a standby. Returns whether the standby finished without an error, and its buffered data.
     async fn check(room: ByteSize, writer: impl AsyncFnOnce(Standby)) -> (bool, Vec<Piece>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (holdings, ticket) = (Holdings::new(room), Ticket::default());

@@ -1,4 +1,5 @@
-//! Blocks written: packets go into a file, and are answered as `due.rs` says. A client whose gateway died goes on at its standby (`standby.rs`).
+//! The `WRITE_BLOCK` operation, which appends packets to a file. `pending_acks.rs` decides when to acknowledge them. If
+//! the gateway dies, the client continues at the standby gateway (`standby.rs`).
 
 use std::io;
 use std::time::Duration;
@@ -22,40 +23,41 @@ use crate::hadoop::{BlockOpResponse, OpWriteBlock, PipelineAck};
 use crate::state::{Gateway, OpenFile, STREAM};
 use crate::ticket::Ticket;
 
-/// `stage`: a new block; one whose pipeline broke in the middle; one that lacked only the answer to its end.
+/// Values of `stage`: a new block, recovery of a pipeline that failed mid-block, and recovery of one that lost only the
+/// last acknowledgement.
 const NEW_BLOCK: u32 = 6;
 const STREAMING_RECOVERY: u32 = 3;
 const CLOSE_RECOVERY: u32 = 5;
-/// The number of packets that only say that the client lives.
+/// Sequence number of heartbeat packets.
 const HEARTBEAT: i64 = -1;
-/// In the answer to a packet whose number could not be read.
+/// Sequence number in the acknowledgement of a packet whose own number could not be decoded.
 const UNKNOWN: i64 = -2;
-/// Bytes of a block that need no room of their own.
+/// Maximum number of unsynced bytes that a block may buffer without a memory reservation.
 const LITTLE: u64 = 256 << 10;
-/// How long a stream waits to be admitted as a transfer; it can do without.
+/// Time that a write waits to be admitted as a transfer. If it is not admitted, it continues with small buffers.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// A block under way.
+/// An HDFS block that is being written.
 struct Block {
     writer: FileWriter,
-    /// Bytes after which it is full.
+    /// Size in bytes at which the block is full.
     size: u64,
-    /// Bytes so far,
+    /// Number of bytes received.
     received: u64,
-    /// and those since the last sync.
+    /// Number of bytes received since the last sync.
     unsynced: u64,
-    /// The memory of a stream, once it is clear that there is one, until the client flushes: a log that is synced record
-    /// by record needs little.
+    /// The transfer memory. It is reserved once the client streams data, and released when the client flushes, because
+    /// a log that is synced after each record needs little memory.
     flow: Option<Flow>,
     standby: Option<Standby>,
 }
 
-/// Opens the transfer of a stream, unless too many are open.
+/// Admits a write as a transfer. Returns `None` if too many transfers are open.
 async fn open_flow(memory: &Memory) -> Option<Flow> {
     timeout(PATIENCE, memory.flow(STREAM)).await.ok()?.ok()
 }
 
-/// The block that packets will come for; `None` where none will.
+/// Opens or recovers the block of a request. Returns `None` if the client will send no packets.
 async fn open(gateway: &Gateway, request: &OpWriteBlock) -> Result<Option<Block>, Error> {
     let header = &request.header.base_header;
     let ticket = gateway.ticket_to_write(header)?;
@@ -69,21 +71,22 @@ async fn open(gateway: &Gateway, request: &OpWriteBlock) -> Result<Option<Block>
         }
         NEW_BLOCK | STREAMING_RECOVERY => recover(gateway, &ticket, request).await.map(Some),
         CLOSE_RECOVERY => match recover(gateway, &ticket, request).await {
-            // The block's end closed the file; `complete` sees to it that all is there.
+            // The block's last packet already closed the file. `complete` verifies that the file has all the data.
             Err(error) if error.code == ErrorCode::LeaseEnded => Ok(None),
             recovered => recovered.map(|_| None),
         },
         stage => {
             let text =
-                format!("a block in stage {stage}: new ones (6) and those that are recovered (3, 5) can be written");
+                format!("unsupported block construction stage {stage}; expected 6 (create), or 3 or 5 (recovery)");
             Err(Error::new(ErrorCode::NotSupported, text))
         }
     }
 }
 
-/// Goes on with a block that another gateway began.
+/// Performs pipeline recovery: resumes a block that another gateway started to write.
 async fn recover(gateway: &Gateway, ticket: &Ticket, request: &OpWriteBlock) -> Result<Block, Error> {
-    // ORDER: first the other gateway is shut out, should it still live; what it let go by then is in the file.
+    // ORDER: fence the other gateway first, in case it is still alive. Any data that it released from the standby
+    // before the fence is then in the file.
     let file = gateway.resume(ticket, &request.header.client_name, ticket.epoch()).await?;
     let mut block = Block::at_end_of(file, gateway, ticket).await?;
     for ((offset, bytes), _room) in gateway.holdings.take(ticket) {
@@ -92,15 +95,17 @@ async fn recover(gateway: &Gateway, ticket: &Ticket, request: &OpWriteBlock) -> 
     block.sync().await?;
     let answered = request.min_bytes_rcvd;
     if block.received < answered {
-        let text =
-            format!("{answered} bytes of the block were answered, and {} outlived their gateway", block.received);
+        let text = format!(
+            "pipeline recovery failed: {answered} bytes were acknowledged, but only {} survived",
+            block.received
+        );
         return Err(Error::new(ErrorCode::OutOfOrder, text));
     }
     metrics::counter!("ozone_fs_pipeline_recoveries_total").increment(1);
     Ok(block)
 }
 
-/// Takes a block.
+/// Handles `WRITE_BLOCK`: receives a block from the client.
 pub(super) async fn write_block(wire: &mut Wire, gateway: &Gateway, request: OpWriteBlock) -> io::Result<Next> {
     let block = match open(gateway, &request).await {
         Ok(block) => block,
@@ -117,17 +122,18 @@ pub(super) async fn write_block(wire: &mut Wire, gateway: &Gateway, request: OpW
     let outcome = match take_packets(wire, gateway, &request, &mut block, &mut due).await {
         Ok(goes_on) => block.end(gateway, goes_on).await.map_err(io::Error::other),
         Err(error) => {
-            // Some of what came may have been answered, and whoever recovers the file counts on that.
-            // ORDER: before the client hears of the failure, and goes on elsewhere.
+            // Some of the received data may be acknowledged, and lease or pipeline recovery relies on that data.
+            // ORDER: sync before the client learns of the failure and continues at another gateway.
             if let Err(error) = block.sync().await {
-                tracing::warn!(%error, "what a writer left behind is not in its file");
+                tracing::warn!(%error, "failed to sync the data of an interrupted block write");
             }
             Err(error)
         }
     };
     if let Err(error) = &outcome {
-        tracing::warn!(%error, "a block of a client of HDFS was not written to its end");
-        // ORDER: before the client hears of it. A packet's answer has no room for a reason; its next call gets one.
+        tracing::warn!(%error, "failed to write a block for an HDFS client");
+        // ORDER: record the lost lease before the client learns of the failure. An acknowledgement cannot carry a
+        // reason, so the client gets the reason from its next NameNode call.
         if code_of(error) == Some(ErrorCode::LeaseEnded) {
             gateway.lost.put(lease, ());
         }
@@ -137,7 +143,7 @@ pub(super) async fn write_block(wire: &mut Wire, gateway: &Gateway, request: OpW
     Ok(Next::Ends)
 }
 
-/// Which packets are answered when a block ends, and how.
+/// Returns the sequence numbers and the status to acknowledge when a block write ends with `outcome`.
 fn last_answers(due: Vec<i64>, outcome: &io::Result<()>) -> (Vec<i64>, u32) {
     match outcome {
         Ok(()) => (due, SUCCESS),
@@ -147,12 +153,13 @@ fn last_answers(due: Vec<i64>, outcome: &io::Result<()>) -> (Vec<i64>, u32) {
     }
 }
 
-/// The code of an error that is ours, and not the connection's.
+/// Returns the code of the O3 error that `error` wraps, or `None` for a connection error.
 fn code_of(error: &io::Error) -> Option<ErrorCode> {
     error.get_ref()?.downcast_ref::<Error>().map(|error| error.code)
 }
 
-/// Takes packets up to the last of the block, whose answer is due then. Says whether the file goes on after it.
+/// Receives packets up to the last one of the block, whose acknowledgement is left pending. Returns whether the client
+/// will continue the file in another block.
 async fn take_packets(
     wire: &mut Wire,
     gateway: &Gateway,
@@ -183,7 +190,7 @@ async fn take_packets(
         let is_full = block.received >= block.size;
         if header.sync_block() || is_full || due.are_many() || block.wait(wire.is_silent_for(patience)).await? {
             block.sync().await.map_err(io::Error::other)?;
-            // A narrow stream keeps its flow, which remembers that it is slow.
+            // A slow transfer keeps its flow, because the flow records that the transfer is slow.
             block.flow.take_if(|flow| !flow.is_narrow());
             wire.acknowledge(due.take(), SUCCESS).await?;
         }
@@ -191,10 +198,10 @@ async fn take_packets(
 }
 
 impl Block {
-    /// The block of a ticket, with what its file has of it.
+    /// Opens the block that `claims` identifies for appending. The file may already contain a part of the block.
     async fn at_end_of(file: OpenFile, gateway: &Gateway, ticket: &Ticket) -> Result<Self, Error> {
         let received = file.length.checked_sub(ticket.start).ok_or_else(|| {
-            Error::invalid(format!("a block from byte {} on of a file of {}", ticket.start, file.length))
+            Error::invalid(format!("block offset {} is beyond the file's length of {}", ticket.start, file.length))
         })?;
         let ctx = gateway.context(&ticket.user);
         let bucket = kept_as(gateway.fs.bucket(&ctx, &ticket.address()).await?, file.kept);
@@ -203,16 +210,20 @@ impl Block {
         Ok(Self { writer, size: file.block_size, received, unsynced: 0, flow: None, standby: None })
     }
 
-    /// Takes bytes from `offset` on, but for those that it has: after a flush a client sends the last stretch of up to a checksum's bytes again, and after a recovery all that was not answered.
+    /// Appends the data at `offset`, skipping bytes that the block already has. After a flush, a client resends its
+    /// last partial checksum chunk. After pipeline recovery, it resends all unacknowledged packets.
     async fn take(&mut self, gateway: &Gateway, offset: u64, bytes: Bytes) -> Result<(), Error> {
         let known = self.received.checked_sub(offset).ok_or_else(|| {
-            Error::new(ErrorCode::OutOfOrder, format!("bytes from {offset} on of a block with {}", self.received))
+            Error::new(
+                ErrorCode::OutOfOrder,
+                format!("packet offset {offset} is beyond block length {}", self.received),
+            )
         })?;
         let new = bytes.slice(bytes.len().min(usize::try_from(known).unwrap_or(usize::MAX))..);
         if new.is_empty() {
             return Ok(());
         }
-        // A copy of payload: a few new bytes must not keep all of a large packet in memory, uncounted.
+        // Copy the payload, so that a few new bytes do not keep a large packet in memory without a reservation.
         let new = if 2 * new.len() < bytes.len() { Bytes::copy_from_slice(&new) } else { new };
         if let Some(standby) = &mut self.standby {
             standby.add(self.received, new.clone());
@@ -224,7 +235,7 @@ impl Block {
         }
         self.writer.write(new).await?;
         if self.flow.is_none() && self.unsynced > LITTLE {
-            // ORDER: before memory is reserved, so that a stream that waits for datanodes holds none.
+            // ORDER: wait for datanodes before reserving memory, so that a waiting write holds none.
             self.writer.await_placement().await?;
             self.flow = open_flow(&gateway.memory).await;
         }
@@ -246,12 +257,13 @@ impl Block {
         }
     }
 
-    /// Before bytes are answered that are not durable. Where the standby fails the block goes on without, as a pipeline of HDFS does.
+    /// Replicates unsynced data to the standby before the data is acknowledged. If the standby fails, the write
+    /// continues without it, as an HDFS pipeline does.
     async fn hand_to_standby(&mut self) {
         if let Some(standby) = &mut self.standby
             && let Err(error) = standby.hold().await
         {
-            tracing::warn!(%error, "a block goes on without its standby");
+            tracing::warn!(%error, "standby gateway failed; continuing the block write without it");
             metrics::counter!("ozone_fs_standbys_lost_total").increment(1);
             self.standby = None;
         }
@@ -266,10 +278,12 @@ impl Block {
         Ok(())
     }
 
-    /// After the last byte. A block that is not full is the file's last, unless the client says that it goes on: then the file is closed with it, in one step.
+    /// Makes the block durable after its last packet. A partial block is the file's last unless `file_continues` is
+    /// set, so the same commit also closes the file.
     async fn end(mut self, gateway: &Gateway, goes_on: bool) -> Result<(), Error> {
         let lease = self.writer.lease();
-        // The gateway that opened the file is told `complete`, and would not know that another closed it.
+        // Only the gateway that opened the file closes it here. That gateway receives `complete`, and would not know
+        // that another gateway had closed the file.
         if goes_on || self.received >= self.size || gateway.open.get(&lease).is_none() {
             return self.sync().await;
         }
@@ -283,14 +297,15 @@ impl Block {
 }
 
 impl Wire {
-    /// Answers packets, all alike.
+    /// Acknowledges packets, all with the same status.
     async fn acknowledge(&mut self, seqnos: impl IntoIterator<Item = i64>, status: u32) -> io::Result<()> {
         let answer = |seqno| PipelineAck { seqno, reply: vec![status] }.encode_length_delimited_to_vec();
         let answers: Vec<u8> = seqnos.into_iter().flat_map(answer).collect();
         self.send(answers.as_slice()).await
     }
 
-    /// Whether nothing comes for so long. A timer of no time would still take until the next millisecond.
+    /// Returns whether no data arrives within `duration`. A zero duration is handled without a timer, because a timer
+    /// would wait until the next millisecond.
     async fn is_silent_for(&mut self, time: Duration) -> bool {
         match time {
             Duration::ZERO => self.read.fill_buf().now_or_never().is_none(),

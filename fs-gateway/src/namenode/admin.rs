@@ -1,4 +1,4 @@
-//! What is asked about the whole filesystem.
+//! Handlers for cluster-wide and administrative methods: defaults, statistics, safe mode and quotas.
 
 use std::sync::atomic::Ordering;
 
@@ -16,18 +16,19 @@ use crate::hadoop::{
     SetQuotaRequest, SetSafeModeRequest, StorageTypes, Void,
 };
 
-/// What files lie on is said by their bucket: they all have HDFS's usual policy.
+/// The storage policy that is reported for every file, which is HDFS's default. The bucket determines the real storage
+/// type.
 pub(crate) const STORAGE_POLICY: &str = "HOT";
-/// `checksum_type`: CRC32C.
+/// The `checksum_type` value for CRC32C.
 const CRC32C: u32 = 2;
-/// `action` of setSafeMode.
+/// Values of `action` in `setSafeMode`.
 const LEAVE: u32 = 1;
 const ENTER: u32 = 2;
 const GET: u32 = 3;
-/// `kind` of getDatanodeReport.
+/// Values of `kind` in `getDatanodeReport`.
 const ALL: u32 = 1;
 const LIVE: u32 = 2;
-/// Leaves a quota as it is; takes it away.
+/// Special quota values: leave the quota unchanged, and remove the quota.
 const KEEP: u64 = i64::MAX as u64;
 const RESET: u64 = u64::MAX;
 
@@ -39,7 +40,7 @@ pub async fn server_defaults(_: &Call, _: Void) -> Answer<GetServerDefaultsRespo
         replication: 3,
         file_buffer_size: 4096,
         checksum_type: Some(CRC32C),
-        // No keys are needed of a KMS: encryption is the cluster's.
+        // Clients need no KMS, because the cluster handles encryption.
         key_provider_uri: Some(String::new()),
         policy_id: Some(HOT),
         ..FsServerDefaults::default()
@@ -49,7 +50,7 @@ pub async fn server_defaults(_: &Call, _: Void) -> Answer<GetServerDefaultsRespo
 
 pub async fn stats(call: &Call, _: Void) -> Answer<GetFsStatsResponse> {
     let nodes = call.fs.client().scm()?.list_nodes(&call.ctx, ListNodes::default()).await?.nodes;
-    // Containers stand for blocks: they are what is replicated.
+    // Report containers in place of blocks, because the container is the unit of replication.
     let containers = call.fs.client().scm()?.replication_status(&call.ctx, ReplicationStatus {}).await?;
     let disks = || nodes.iter().filter(|node| node.health != "DEAD").flat_map(|node| &node.volumes);
     let capacity: u64 = disks().map(|disk| disk.capacity).sum();
@@ -69,12 +70,12 @@ pub async fn replicated_stats(call: &Call, request: Void) -> Answer<BlockStatsRe
     Ok(BlockStatsResponse { low_redundancy: under_replicated, corrupt_blocks, missing_blocks, ..Default::default() })
 }
 
-/// To clients no block is coded: coded containers are counted with the others.
+/// Reports no erasure-coded block groups. Erasure-coded containers are included in the replicated statistics.
 pub async fn coded_stats(_: &Call, _: Void) -> Answer<BlockStatsResponse> {
     Ok(BlockStatsResponse::default())
 }
 
-/// The gateways, which all count as live and in service.
+/// Reports the gateways as DataNodes, all of them live and in service.
 pub async fn datanode_report(call: &Call, request: GetDatanodeReportRequest) -> Answer<GetDatanodeReportResponse> {
     let di = if matches!(request.kind, ALL | LIVE) { call.gateway.topology.all(call.ends) } else { Vec::new() };
     Ok(GetDatanodeReportResponse { di })
@@ -84,21 +85,22 @@ pub async fn encryption_zones(_: &Call, _: Void) -> Answer<EncryptionZonesRespon
     Ok(EncryptionZonesResponse { zones: Vec::new(), has_more: false })
 }
 
-/// Of lists that are empty here, and keys that are not needed.
+/// Returns an empty response, for methods whose list is always empty or whose key is never needed.
 pub async fn nothing(_: &Call, _: Void) -> Answer<Void> {
     Ok(Void {})
 }
 
-/// A client found bytes to be wrong. What is read here was verified on its way, and a bad replica reported then.
+/// Logs a client's report of corrupt data. No repair is needed: the gateway verifies all data that it reads, and
+/// reports corrupt replicas itself.
 pub async fn bad_blocks(call: &Call, _: Void) -> Answer<Void> {
     tracing::warn!(
         user = &*call.user,
-        "a client of HDFS says that it read bad bytes; the network between may be the cause"
+        "an HDFS client reported corrupt data; check the network between the client and the gateway"
     );
     Ok(Void {})
 }
 
-/// A policy by its number; there is one.
+/// Returns the only storage policy, with the given ID.
 pub(crate) fn storage_policy(policy_id: u32) -> BlockStoragePolicy {
     const DISK: u32 = 1;
     const ARCHIVE: u32 = 3;
@@ -115,10 +117,10 @@ pub async fn storage_policies(_: &Call, _: Void) -> Answer<GetStoragePoliciesRes
     Ok(GetStoragePoliciesResponse { policies: vec![storage_policy(HOT)] })
 }
 
-/// Safe mode of this gateway: while it is on nothing is changed through it.
+/// Enters, leaves or queries safe mode. Safe mode applies only to this gateway, which then rejects all modifications.
 pub async fn set_safe_mode(call: &Call, request: SetSafeModeRequest) -> Answer<Bool> {
     if request.action != GET && matches!(call.proof, Proof::Token { is_admin: false }) {
-        let text = format!("only admins may enter or leave safe mode, not user `{}`", call.user);
+        let text = format!("only admins may enter or leave safe mode, and user `{}` is not an admin", call.user);
         return Err(Fault::new(Exception::AccessControl, text));
     }
     let is_on = &call.gateway.is_read_only;
@@ -126,23 +128,23 @@ pub async fn set_safe_mode(call: &Call, request: SetSafeModeRequest) -> Answer<B
         ENTER => is_on.store(true, Ordering::Relaxed),
         GET => {}
         LEAVE.. => is_on.store(false, Ordering::Relaxed),
-        0 => return Err(Fault::new(Exception::IllegalArgument, "safe mode has no action 0")),
+        0 => return Err(Fault::new(Exception::IllegalArgument, "invalid safe mode action 0")),
     }
     Ok(Bool { result: is_on.load(Ordering::Relaxed) })
 }
 
-/// The quotas of a bucket's root are the bucket's.
+/// Sets a directory's quotas. On the root directory of a bucket, sets the bucket's quotas.
 pub async fn set_quota(call: &Call, request: SetQuotaRequest) -> Answer<Void> {
     let SetQuotaRequest { path: src, namespace_quota, storagespace_quota, storage_type } = request;
     let (Place::In(bucket, path), None) = (call.place_to("set quota on", &src).await?, storage_type) else {
-        let text = format!("{src}: only buckets and their directories can have a quota, of names and bytes");
+        let text = format!("{src}: only name and space quotas on buckets and their directories are supported");
         return Err(Fault::new(Exception::Unsupported, text));
     };
     let told = |quota: u64| match quota {
         KEEP => Ok(None),
         RESET => Ok(Some(0)),
         1..KEEP => Ok(Some(quota)),
-        _ => Err(Fault::new(Exception::IllegalArgument, format!("{src}: a quota is at least 1"))),
+        _ => Err(Fault::new(Exception::IllegalArgument, format!("{src}: a quota must be at least 1"))),
     };
     let (quota_names, quota_bytes) = (told(namespace_quota)?, told(storagespace_quota)?);
     if path.is_empty() {

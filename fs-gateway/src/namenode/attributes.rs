@@ -1,4 +1,4 @@
-//! Lists of rights and extended attributes.
+//! Handlers for POSIX ACLs and extended attributes.
 
 use bytes::Bytes;
 use ozone_client::fs::acl::{AclChange, AclEntry, Kind};
@@ -11,16 +11,16 @@ use crate::hadoop::{
     XAttr, XAttrsRequest, XAttrsResponse,
 };
 
-/// Namespaces of extended attributes by their numbers. Those of the system are for nobody to change.
+/// The namespaces of extended attributes, indexed by their protocol value. Clients cannot modify `system` attributes.
 pub(crate) const NAMESPACES: [&str; 5] = ["user", "trusted", "security", "system", "raw"];
 const SYSTEM: u32 = 3;
-/// `flag` of setXAttr.
+/// Bits of `flag` in `setXAttr`.
 const CREATE: u32 = 1;
 const REPLACE: u32 = 2;
 
 const KINDS: [Kind; 4] = [Kind::User, Kind::Group, Kind::Mask, Kind::Other];
 
-/// An entry as ClientProtocol has it.
+/// Converts an ACL entry to Hadoop's message.
 pub(crate) fn for_clients(entry: AclEntry) -> hadoop::AclEntry {
     hadoop::AclEntry {
         r#type: KINDS.iter().position(|kind| *kind == entry.kind).unwrap_or(0) as u32,
@@ -30,11 +30,11 @@ pub(crate) fn for_clients(entry: AclEntry) -> hadoop::AclEntry {
     }
 }
 
-/// The reverse of [`for_clients`].
+/// Converts an ACL entry from Hadoop's message. This is the inverse of [`to_hdfs_acl_entry`].
 pub(crate) fn of_client(entry: hadoop::AclEntry) -> Answer<AclEntry> {
     let kind = KINDS.get(entry.r#type as usize).copied();
     let kind =
-        kind.ok_or_else(|| Fault::new(Exception::IllegalArgument, format!("ACL entry of type {}", entry.r#type)))?;
+        kind.ok_or_else(|| Fault::new(Exception::IllegalArgument, format!("invalid ACL entry type {}", entry.r#type)))?;
     let (is_default, rights) = (entry.scope == 1, entry.permissions as u8 & 7);
     Ok(AclEntry { is_default, kind, name: entry.name.unwrap_or_default(), rights })
 }
@@ -80,11 +80,11 @@ pub async fn set_acl(call: &Call, request: AclRequest) -> Answer<Void> {
     change_acl(call, request, AclChange::Set).await
 }
 
-/// An attribute's whole name.
+/// Returns an extended attribute's full name, such as `user.color`.
 pub(crate) fn whole_name(attribute: &XAttr) -> Answer<String> {
     let namespace = NAMESPACES.get(attribute.namespace as usize);
     let namespace = namespace.ok_or_else(|| {
-        Fault::new(Exception::IllegalArgument, format!("extended attributes of namespace {}", attribute.namespace))
+        Fault::new(Exception::IllegalArgument, format!("invalid XAttr namespace {}", attribute.namespace))
     })?;
     Ok(format!("{namespace}.{}", attribute.name))
 }
@@ -99,7 +99,7 @@ fn for_the_wire((name, value): &(String, Bytes), with_value: bool) -> Option<XAt
     })
 }
 
-/// Those that are asked for; all where none is.
+/// Returns the requested extended attributes, or all of them if the request names none.
 pub async fn get_extended(call: &Call, request: XAttrsRequest) -> Answer<XAttrsResponse> {
     let place = call.place(&request.src)?;
     let status = call.status(&place, &request.src).await?;
@@ -113,7 +113,7 @@ pub async fn get_extended(call: &Call, request: XAttrsRequest) -> Answer<XAttrsR
     })
 }
 
-/// What HDFS says; clients look for these words.
+/// Returns the error for a missing extended attribute. The message is HDFS's, because clients match on it.
 fn missing() -> Fault {
     Fault::new(Exception::Io, "At least one of the attributes provided was not found.")
 }
@@ -127,7 +127,7 @@ pub async fn list_extended(call: &Call, request: Src) -> Answer<XAttrsResponse> 
 pub async fn set_extended(call: &Call, request: SetXAttrRequest) -> Answer<Void> {
     let SetXAttrRequest { src, x_attr, flag } = request;
     let place = call.place_to("set an extended attribute of", &src).await?;
-    let attribute = x_attr.ok_or_else(|| Fault::new(Exception::IllegalArgument, "no extended attribute is named"))?;
+    let attribute = x_attr.ok_or_else(|| Fault::new(Exception::IllegalArgument, "the request has no XAttr"))?;
     let name = changeable(&attribute)?;
     let is_there = call.status(&place, &src).await?.attributes().any(|(there, _)| *there == name);
     let allowed = flag.unwrap_or(CREATE | REPLACE) & if is_there { REPLACE } else { CREATE } != 0;
@@ -144,7 +144,7 @@ pub async fn set_extended(call: &Call, request: SetXAttrRequest) -> Answer<Void>
 pub async fn remove_extended(call: &Call, request: RemoveXAttrRequest) -> Answer<Void> {
     let RemoveXAttrRequest { src, x_attr } = request;
     let place = call.place_to("remove an extended attribute of", &src).await?;
-    let attribute = x_attr.ok_or_else(|| Fault::new(Exception::IllegalArgument, "no extended attribute is named"))?;
+    let attribute = x_attr.ok_or_else(|| Fault::new(Exception::IllegalArgument, "the request has no XAttr"))?;
     let set = SetAttributes { removed: vec![changeable(&attribute)?], ..SetAttributes::default() };
     let changed = call.fs.set_attributes(&call.ctx, &place, set).await;
     changed.map(|()| Void {}).map_err(|error| match error.code {
@@ -157,7 +157,7 @@ pub async fn remove_extended(call: &Call, request: RemoveXAttrRequest) -> Answer
 
 fn changeable(attribute: &XAttr) -> Answer<String> {
     match attribute.namespace {
-        SYSTEM => Err(Fault::new(Exception::AccessControl, "extended attributes of the system cannot be changed")),
+        SYSTEM => Err(Fault::new(Exception::AccessControl, "XAttrs in the system namespace are read-only")),
         _ => whole_name(attribute),
     }
 }

@@ -1,4 +1,4 @@
-//! Names, and what belongs to files besides their bytes.
+//! Handlers that modify the namespace or a file's metadata, and `concat` and `truncate`.
 
 use ozone_client::proto::om::v1::SetAttributes;
 use ozone_common::ErrorCode;
@@ -12,9 +12,9 @@ use crate::hadoop::{
 };
 use crate::state::STREAM;
 
-/// Permission bits that Hadoop knows.
+/// The permission bits that Hadoop supports.
 const MODE: u32 = 0o1777;
-/// What a copy takes: a stream in each direction, reserved in one step.
+/// Memory in bytes that copying a file needs: one read stream and one write stream, reserved in one step.
 const COPY: u64 = 2 * STREAM;
 
 pub async fn make_directories(call: &Call, request: MkdirsRequest) -> Answer<Bool> {
@@ -30,7 +30,7 @@ pub async fn make_directories(call: &Call, request: MkdirsRequest) -> Answer<Boo
     }
 }
 
-/// The older call, which answers `false` where it cannot be.
+/// Handles the legacy `rename` method, which returns `false` instead of an exception if the rename is not possible.
 pub async fn rename(call: &Call, request: RenameRequest) -> Answer<Bool> {
     let (from, to) = (call.place_to("rename", &request.src).await?, call.checked_place(&request.dst).await?);
     let moved =
@@ -41,6 +41,7 @@ pub async fn rename(call: &Call, request: RenameRequest) -> Answer<Bool> {
     Ok(Bool { result: moved.is_some() })
 }
 
+/// Handles `rename2`, which throws an exception if the rename is not possible.
 pub async fn rename_strictly(call: &Call, request: RenameRequest) -> Answer<Void> {
     let RenameRequest { src, dst, overwrite_dest } = request;
     let (from, to) = (call.place_to("rename", &src).await?, call.checked_place(&dst).await?);
@@ -72,7 +73,7 @@ pub async fn delete(call: &Call, request: DeleteRequest) -> Answer<Bool> {
 
 pub async fn concat(call: &Call, request: ConcatRequest) -> Answer<Void> {
     let ConcatRequest { trg, srcs } = request;
-    // ORDER: before numbers are compared, which a wait would make stale.
+    // ORDER: reserve memory before checking inode IDs, because the check could become stale during the wait.
     let _memory = call.gateway.memory.reserve(COPY).await?;
     let target = call.place_to("concat", &trg).await?;
     let mut sources = Vec::new();
@@ -83,10 +84,10 @@ pub async fn concat(call: &Call, request: ConcatRequest) -> Answer<Void> {
     joined.map(|()| Void {}).map_err(|error| Fault::at(error, &trg))
 }
 
-/// Done when it answers, so that no client has to wait for a recovery.
+/// Truncates a file synchronously, so the client never has to wait for block recovery.
 pub async fn truncate(call: &Call, request: TruncateRequest) -> Answer<Bool> {
     let TruncateRequest { src, new_length, .. } = request;
-    // ORDER: before numbers are compared, which a wait would make stale.
+    // ORDER: reserve memory before checking the inode ID, because the check could become stale during the wait.
     let _memory = call.gateway.memory.reserve(COPY).await?;
     let place = call.place_to("truncate", &src).await?;
     let cut = call.fs.truncate(&call.ctx, &place, new_length).await;
@@ -117,7 +118,7 @@ pub async fn set_times(call: &Call, request: SetTimesRequest) -> Answer<Void> {
         .await
 }
 
-/// How many copies there are is the bucket's business; that a file is there is answered as HDFS does.
+/// Changes nothing, because the bucket determines the replication. Like HDFS, returns whether the path is a file.
 pub async fn set_replication(call: &Call, request: SetReplicationRequest) -> Answer<Bool> {
     let place = call.place_to("set replication for", &request.src).await?;
     let status = call.fs.look(&call.ctx, &place).await?;
@@ -131,7 +132,7 @@ pub async fn set_storage_policy(call: &Call, request: SetStoragePolicyRequest) -
         true => Ok(Void {}),
         false => {
             let text = format!(
-                "Cannot find a block policy with the name {}: what bytes lie on is said by their bucket",
+                "Cannot find a block policy with the name {}: the bucket determines the storage type",
                 request.policy_name
             );
             Err(Fault::new(Exception::Io, text))

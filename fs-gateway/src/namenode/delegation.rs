@@ -1,4 +1,4 @@
-//! Delegation tokens are issued, renewed and cancelled. The key-space manager keeps them and judges who may.
+//! Handlers that issue, renew and cancel delegation tokens. The OM stores the tokens and authorizes these operations.
 
 use ozone_client::proto::om::v1::{CancelToken, IssueToken, RenewToken};
 use ozone_common::delegation::HDFS_KIND;
@@ -18,7 +18,7 @@ pub async fn get(call: &Call, request: GetDelegationTokenRequest) -> Answer<GetD
     refuse_holder(call, "issued")?;
     let request = IssueToken { renewer: short_name(&request.renewer).into() };
     let issued = call.fs.client().issue_token(&call.ctx, request).await?;
-    // The client fills in the service, by the name that it knows us by.
+    // The client sets the service to the address under which it knows this gateway.
     let (kind, service) = (HDFS_KIND.into(), String::new());
     let token = Token { identifier: issued.identifier, password: issued.password, kind, service };
     Ok(GetDelegationTokenResponse { token: Some(token) })
@@ -37,12 +37,12 @@ pub async fn cancel(call: &Call, request: TokenRequest) -> Answer<Void> {
     Ok(Void {})
 }
 
-/// A stolen token must not buy its thief more time.
+/// Rejects a caller that authenticated with a token, so that a stolen token cannot be used to extend access.
 fn refuse_holder(call: &Call, what: &str) -> Answer<()> {
     match call.proof {
         Proof::Claim => Ok(()),
         Proof::Token { .. } => {
-            let text = format!("a token cannot be {what} for a client that authenticated by token");
+            let text = format!("a delegation token cannot be {what} for a client that authenticated by token");
             Err(Fault::new(Exception::AccessControl, text))
         }
     }

@@ -1,38 +1,42 @@
-//! Blocks as clients of HDFS see them: stretches of a file of the size that its writer asked for, each at some gateways (`state/topology.rs`).
+//! Builds the block locations that HDFS clients see. An HDFS block is a byte range of a file, of the size that the
+//! writer requested, and its locations are gateways (`state/topology.rs`).
 
 use bytes::Bytes;
 use ozone_client::fs::path::Place;
 use ozone_client::fs::status::FileStatus;
-use ozone_client::proto::common::v1::LocatedBlock as Stored;
+use ozone_client::proto::common::v1::LocatedBlock as StoredBlock;
 
 use super::Call;
 use crate::hadoop::{DatanodeInfo, ExtendedBlock, LocatedBlock, LocatedBlocks};
 use crate::ticket::{LIFE_MS, Ticket};
 
-/// LIMIT: blocks of a file. One whose writer asked for so small ones that there would be more is said to have larger ones.
+/// LIMIT: maximum number of HDFS blocks in a file. If the requested block size would exceed this, the gateway reports
+/// larger blocks.
 pub const BLOCKS_MAX: u64 = 1 << 16;
-/// Bits of a block's number that tell it from the others of its file.
+/// Number of low bits in a block ID that hold the block's index within its file.
 const ORDINAL_BITS: u32 = 20;
-/// `storage_types`: a disk.
+/// The `storage_types` value for a disk.
 const DISK: u32 = 1;
 
 impl Call {
-    /// All blocks of a file. Where its replicas are is asked only where there are gateways to choose from.
+    /// Returns all blocks of a file. Looks up the real replicas only if there are several gateways to choose from.
     pub async fn all_blocks(&self, place: &Place, file: &FileStatus) -> LocatedBlocks {
         let stored = match self.gateway.topology.has_others() {
-            // A hint only: whoever reads the file learns why it cannot be found.
+            // The replicas are only a locality hint, so ignore errors. A client that reads the file gets the error
+            // then.
             true => self.fs.locate(&self.ctx, place, 0, 0).await.map(|found| found.blocks).unwrap_or_default(),
             false => Vec::new(),
         };
         self.blocks(place, file, &stored, 0, file.length)
     }
 
-    /// The blocks that hold bytes from `offset` on; `length` 0 = none of them. `stored`: where the bytes really are, as far as that is known.
+    /// Returns the blocks that overlap `length` bytes from `offset`, which are none if `length` is 0. `stored` lists
+    /// the file's real blocks and their replicas, as far as they are known.
     pub fn blocks(
         &self,
         place: &Place,
         file: &FileStatus,
-        stored: &[Stored],
+        stored: &[StoredBlock],
         offset: u64,
         length: u64,
     ) -> LocatedBlocks {
@@ -46,21 +50,22 @@ impl Call {
             blocks,
             under_construction: file.lease != 0,
             last_block: of_last.map(block),
-            // Its length is known here: nobody else has to be asked for it.
+            // The gateway knows the last block's length, so the client need not ask a DataNode for it.
             is_last_block_complete: true,
         }
     }
 
-    fn block(&self, place: &Place, file: &FileStatus, start: u64, length: u64, stored: &[Stored]) -> LocatedBlock {
+    fn block(&self, place: &Place, file: &FileStatus, start: u64, length: u64, stored: &[StoredBlock]) -> LocatedBlock {
         let ticket = Ticket { content: file.content, length, ..self.ticket(place, start) };
-        // The same while the bytes are: streams compare blocks when they look for them again.
+        // The ID must be stable while the content is unchanged, because a stream compares IDs when it refetches
+        // locations.
         let id = block_id(file.content, start, block_size(file));
         let first = stored[..stored.partition_point(|block| block.offset <= start)].last();
         let has_replica = |host: &str| first.is_some_and(|block| block.replicas.iter().any(|node| node.host == host));
         self.located(ticket, id, length, self.gateway.topology.near(self.ends, has_replica))
     }
 
-    /// What says which bytes a block is.
+    /// Returns the token claims that identify the block at offset `start` of a file.
     pub fn ticket(&self, place: &Place, start: u64) -> Ticket {
         let (bucket, path) = match place {
             Place::In(bucket, path) => (bucket.clone(), path.clone()),
@@ -77,7 +82,8 @@ impl Call {
         }
     }
 
-    /// A block for the wire. Its generation stamp says where it begins: with its length that gives the next one's begin, whoever is asked for it.
+    /// Builds Hadoop's message for a block. The generation stamp holds the block's offset in the file, so any gateway
+    /// can compute the next block's offset from the stamp and the length.
     pub fn located(&self, ticket: Ticket, id: u64, length: u64, datanodes: Vec<DatanodeInfo>) -> LocatedBlock {
         LocatedBlock {
             b: ExtendedBlock {
@@ -97,19 +103,19 @@ impl Call {
     }
 }
 
-/// Bytes of a file's blocks.
+/// Returns the block size in bytes that is reported for a file.
 fn block_size(file: &FileStatus) -> u64 {
     file.block_size.max(file.length.div_ceil(BLOCKS_MAX)).max(1)
 }
 
-/// The number of a block of a file, whose number is `of`.
+/// Returns the ID of the block at offset `start` of a file with blocks of `size` bytes.
 pub fn block_id(of: u64, start: u64, size: u64) -> u64 {
     let ordinal = start / size.max(1) % (1 << ORDINAL_BITS);
-    // Below 2^63: what is negative in Java is an erasure-coded block there.
+    // Stay below 2^63, because Hadoop treats a negative block ID as an erasure-coded block.
     (of << ORDINAL_BITS | ordinal) & i64::MAX as u64
 }
 
-/// The number of a block's file.
+/// Returns the ID of the file that a block belongs to.
 pub fn file_of(block_id: u64) -> u64 {
     block_id >> ORDINAL_BITS
 }

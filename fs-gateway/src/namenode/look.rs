@@ -1,4 +1,4 @@
-//! What is there.
+//! Read-only handlers: file status, listings, block locations, summaries and access checks.
 
 use futures::{StreamExt, TryStreamExt};
 use ozone_client::fs::Summary;
@@ -7,7 +7,7 @@ use ozone_client::fs::status::FileStatus;
 use ozone_client::proto::om::v1::{AclObject, BucketAddress, CheckAccess};
 use ozone_common::ErrorCode;
 
-use super::admin::storage_policy as named_policy;
+use super::admin::storage_policy as policy_with_id;
 use super::locate::BLOCKS_MAX;
 use super::{Call, HOT, describe, describe_named};
 use crate::error::{Answer, Fault};
@@ -17,17 +17,17 @@ use crate::hadoop::{
     GetPreferredBlockSizeResponse, GetStoragePolicyResponse, QuotaUsage, QuotaUsageResponse, Src, Void,
 };
 
-/// LIMIT: entries of a page.
+/// LIMIT: maximum number of entries in one page of a listing.
 const PAGE: u32 = 1000;
-/// LIMIT: files of a page whose replicas are asked for at a time.
+/// LIMIT: maximum number of concurrent replica lookups for one page of a listing.
 const LOCATED_AT_ONCE: usize = 8;
-/// No quota.
+/// The value that means "no quota", which is -1 in Java.
 const NONE: u64 = u64::MAX;
-/// `mode` of checkAccess.
+/// Bits of `mode` in `checkAccess`.
 const READ: u32 = 4;
 const WRITE: u32 = 2;
 
-/// Nothing at a path is an answer without a file.
+/// Returns the status of a path. If the path does not exist, the response has no status and is not an error.
 pub async fn file_info(call: &Call, request: Src) -> Answer<FileStatusResponse> {
     let place = call.place(&request.src)?;
     match call.fs.status(&call.ctx, &place).await {
@@ -39,7 +39,7 @@ pub async fn file_info(call: &Call, request: Src) -> Answer<FileStatusResponse> 
             Ok(FileStatusResponse { fs: Some(describe_named(&status)) })
         }
         Err(error) => match Fault::at(error.clone(), &request.src) {
-            // A path through a file is another matter: HDFS says so.
+            // As in HDFS, a path with a file as an ancestor is an error.
             _ if error.code == ErrorCode::NotADirectory => Err(Fault::at(error, &request.src)),
             fault if fault == Fault::missing(&request.src) => Ok(FileStatusResponse { fs: None }),
             fault => Err(fault),
@@ -86,7 +86,7 @@ pub async fn listing(call: &Call, request: GetListingRequest) -> Answer<GetListi
             break;
         }
     }
-    // How many there are is known to nobody; that there are more is what counts.
+    // The number of remaining entries is unknown. Clients only check whether it is zero.
     let remaining_entries = (page.more || partial_listing.len() < count).into();
     Ok(GetListingResponse { dir_list: Some(DirectoryListing { partial_listing, remaining_entries }) })
 }
@@ -94,7 +94,7 @@ pub async fn listing(call: &Call, request: GetListingRequest) -> Answer<GetListi
 pub async fn block_locations(call: &Call, request: GetBlockLocationsRequest) -> Answer<GetBlockLocationsResponse> {
     let GetBlockLocationsRequest { src, offset, length } = request;
     let place = call.place(&src)?;
-    // With where the bytes are, so that reading them costs no further question.
+    // Fetch and cache the real block locations too, so that the following read needs no OM call.
     let found = call.fs.locate(&call.ctx, &place, offset, length).await.map_err(|error| Fault::at(error, &src))?;
     let info = found.info.clone().unwrap_or_default();
     let status = FileStatus::from(info.clone());
@@ -150,12 +150,13 @@ pub async fn is_closed(call: &Call, request: Src) -> Answer<Bool> {
     }
 }
 
-/// Every read sees all changes that were answered before it, so there is nothing to catch up with.
+/// Does nothing, because every read already sees all previously acknowledged changes.
 pub async fn msync(_: &Call, _: Void) -> Answer<Void> {
     Ok(Void {})
 }
 
-/// The OM judges by its lists of rights. They have none to execute: for that it is enough that the path may be seen.
+/// Checks access against the OM's native ACLs. These have no execute permission, so execute access is granted if the
+/// caller may see the path.
 pub async fn check_access(call: &Call, request: CheckAccessRequest) -> Answer<Void> {
     let CheckAccessRequest { path, mode } = request;
     let place = call.place(&path)?;
@@ -170,7 +171,8 @@ pub async fn check_access(call: &Call, request: CheckAccessRequest) -> Answer<Vo
     Ok(Void {})
 }
 
-/// Of encryption zones and coding policies, which are of buckets here and need nothing of a client.
+/// Checks that the path exists and returns an empty response. This serves the queries for encryption zones and erasure
+/// coding policies, which are bucket properties that need no client support.
 pub async fn nothing_at(call: &Call, request: Src) -> Answer<Void> {
     let place = call.place(&request.src)?;
     call.status(&place, &request.src).await?;
@@ -180,5 +182,5 @@ pub async fn nothing_at(call: &Call, request: Src) -> Answer<Void> {
 pub async fn storage_policy(call: &Call, request: Src) -> Answer<GetStoragePolicyResponse> {
     let place = call.place(&request.src)?;
     call.status(&place, &request.src).await?;
-    Ok(GetStoragePolicyResponse { storage_policy: named_policy(HOT) })
+    Ok(GetStoragePolicyResponse { storage_policy: policy_with_id(HOT) })
 }

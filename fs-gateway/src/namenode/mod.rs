@@ -1,4 +1,4 @@
-//! ClientProtocol: what a name node is asked.
+//! The NameNode's `ClientProtocol`: the method table, and the call context that all handlers share.
 
 pub(crate) mod admin;
 pub(crate) mod attributes;
@@ -29,27 +29,29 @@ use crate::state::Gateway;
 use crate::state::inodes;
 use crate::state::topology::Ends;
 
-/// LIMIT: bytes of a path as it is sent, with room for volume, bucket and snapshot. Answers repeat it, some once for each entry.
+/// LIMIT: maximum length in bytes of a path in a request, including volume, bucket and snapshot names. Responses repeat
+/// the path, some of them once per entry.
 const PATH_MAX: usize = PATH_LENGTH_MAX + 1000;
 
-/// One call, and whose it is.
+/// The context of one call: the caller, its connection and the gateway.
 pub(crate) struct Call {
     pub gateway: Arc<Gateway>,
-    /// As the client's door shows it.
+    /// The filesystem, with the root directory of the endpoint that the client connected to.
     pub fs: FileSystem,
     pub ctx: CallContext,
     pub user: Arc<str>,
     pub proof: Proof,
     pub ends: Ends,
-    /// The same at whichever gateway the client repeats it; 0 where it changes nothing, or has no name.
+    /// Identifies the call across retries, at any gateway. 0 if the call is read-only or the client sent no client ID.
     pub id: u64,
 }
 
 impl Call {
-    /// Finds what a path names. Under a number there may be another file by now: the caller has to compare it.
+    /// Resolves a path. An inode path may resolve to a location that now has a different file, so the caller must check
+    /// the file with [`Self::check_inode`].
     pub fn place(&self, path: &str) -> Answer<Place> {
         if path.len() > PATH_MAX {
-            let text = format!("Invalid path name of {} bytes: {PATH_MAX} are the most", path.len());
+            let text = format!("Invalid path name of {} bytes: the maximum is {PATH_MAX}", path.len());
             return Err(Fault::new(Exception::InvalidPath, text));
         }
         match inodes::number(path) {
@@ -58,7 +60,7 @@ impl Call {
         }
     }
 
-    /// Refuses what is found under a file's number and is another one by now.
+    /// Fails with `FileNotFound` if `path` is an inode path and `status` belongs to a different file.
     pub fn check_number(&self, path: &str, status: &FileStatus) -> Answer<()> {
         match inodes::number(path).is_none_or(|number| number == status.content) {
             true => Ok(()),
@@ -66,7 +68,7 @@ impl Call {
         }
     }
 
-    /// Finds what a path names, and compares the number if it has one.
+    /// Resolves a path and, for an inode path, checks that the file still has that inode ID.
     async fn checked_place(&self, path: &str) -> Answer<Place> {
         let place = self.place(path)?;
         if inodes::number(path).is_some() {
@@ -75,19 +77,20 @@ impl Call {
         Ok(place)
     }
 
-    /// The same for a change.
+    /// Resolves a path for `operation`, which modifies it. Fails in safe mode.
     pub async fn place_to(&self, what: &str, path: &str) -> Answer<Place> {
         self.gateway.check_writable(what, path)?;
         self.checked_place(path).await
     }
 
-    /// The same of a file that is open: its lease says which one is meant, whatever its number is by now.
+    /// Resolves the path of an open file for `operation`. Skips the inode check, because the lease identifies the file
+    /// even if its inode ID has changed.
     pub fn place_of_lease(&self, what: &str, path: &str) -> Answer<Place> {
         self.gateway.check_writable(what, path)?;
         self.place(path)
     }
 
-    /// A file or directory that has to be there, with the number that `path` names, if any.
+    /// Returns the status of a file or directory, which must exist. For an inode path, also checks the inode ID.
     async fn status(&self, place: &Place, path: &str) -> Answer<FileStatus> {
         let status = self.fs.status(&self.ctx, place).await.map_err(|error| Fault::at(error, path))?;
         self.check_number(path, &status)?;
@@ -95,32 +98,32 @@ impl Call {
     }
 }
 
-/// A method of the protocol that is served.
+/// A supported method of `ClientProtocol`.
 pub(crate) struct Method {
     pub name: &'static str,
-    /// It must not be made twice when a client repeats it.
+    /// Whether the method must run at most once, even if the client retries the call.
     pub changes: bool,
     pub run: fn(Call, Bytes) -> BoxFuture<'static, Answer<Bytes>>,
 }
 
-/// Finds one.
+/// Looks up a method by name.
 pub(crate) fn method(name: &str) -> Option<&'static Method> {
     METHODS.binary_search_by(|method| method.name.cmp(name)).ok().map(|at| &METHODS[at])
 }
 
-/// LIMIT: sources of a concat, which has one for each part of an upload.
+/// LIMIT: maximum number of source files in a `concat`. A multipart upload has one source per part.
 const SOURCES_MAX: usize = 16_384;
 
 macro_rules! methods {
     ($($name:literal $kind:ident $handler:path $(, $fields_max:expr)?;)*) => {
-        /// All that are served, by name.
+        /// All supported methods, sorted by name.
         pub(crate) const METHODS: &[Method] = &[$(Method {
             name: $name,
             changes: methods!(@$kind),
             run: |call, mut request| {
                 async move {
                     let request = part_within(&mut request, methods!(@fields $($fields_max)?)).map_err(|error| {
-                        Fault::new(Exception::Io, format!(concat!("the request of ", $name, " does not read: {}"), error))
+                        Fault::new(Exception::Io, format!(concat!("malformed ", $name, " request: {}"), error))
                     })?;
                     Ok($handler(&call, request).await?.encode_length_delimited_to_vec().into())
                 }
@@ -131,7 +134,7 @@ macro_rules! methods {
     (@reads) => { false };
     (@changes) => { true };
     (@fields) => { FIELDS_MAX };
-    (@fields $most:expr) => { $most };
+    (@fields $max:expr) => { $max };
 }
 
 methods! {
@@ -207,20 +210,20 @@ methods! {
     "updatePipeline" reads write::update_pipeline;
 }
 
-/// `file_type`.
+/// Values of `file_type`.
 const DIRECTORY: u32 = 1;
 const FILE: u32 = 2;
-/// `flags`.
+/// A bit of `flags`.
 const HAS_ACL: u32 = 1;
-/// The storage policy that every file is said to have; what really holds is the bucket's.
+/// ID of the storage policy that is reported for every file. The bucket determines the real storage type.
 pub(crate) const HOT: u32 = 7;
 
-/// What a client asked for by its path, which it knows: without a name.
+/// Converts the status of a path that the client requested. The name is left empty, because the client knows it.
 fn describe_named(status: &FileStatus) -> hadoop::FileStatus {
     hadoop::FileStatus { path: Bytes::new(), ..describe(status) }
 }
 
-/// An entry of a directory for the wire.
+/// Converts the status of a directory entry to Hadoop's message.
 fn describe(status: &FileStatus) -> hadoop::FileStatus {
     hadoop::FileStatus {
         file_type: if status.is_directory { DIRECTORY } else { FILE },
@@ -234,7 +237,8 @@ fn describe(status: &FileStatus) -> hadoop::FileStatus {
         block_replication: Some(status.replication),
         blocksize: Some(status.block_size),
         file_id: Some(status.content),
-        // Entries are counted at any depth only; 0 would say that a directory is empty.
+        // The number of direct children is unknown, because the OM counts all depths together. Reporting 0 would mean
+        // that the directory is empty.
         children_num: (!status.is_directory).then_some(0),
         flags: Some(if status.has_acl() { HAS_ACL } else { 0 }),
         ..hadoop::FileStatus::default()

@@ -1,4 +1,5 @@
-//! Snapshots of directories. Those of a bucket's root are the bucket's, and are always allowed.
+//! Handlers for directory snapshots. A snapshot of a bucket's root directory is a bucket snapshot, and is always
+//! allowed.
 
 use bytes::Bytes;
 use futures::TryStreamExt;
@@ -17,13 +18,13 @@ use crate::hadoop::{
     SnapshottableDirectories, SnapshottableDirectoriesResponse, SnapshottableDirectory, Src, Void,
 };
 
-/// LIMIT: entries of a list or report; a longer report is `ozone sh snapshot diff`'s.
+/// LIMIT: maximum number of entries in a listing or diff report. `ozone sh snapshot diff` can list longer reports.
 const ENTRIES_MAX: usize = 100_000;
 const PAGE: u32 = 1000;
-/// Snapshots that a directory may have, as HDFS says it.
+/// The snapshot quota that is reported for a directory, which is HDFS's default.
 const QUOTA: u32 = 65_536;
 
-/// The bucket of a directory, and its path there.
+/// Returns a directory's bucket and its path within the bucket.
 fn directory(place: Place) -> Answer<(BucketAddress, Bytes)> {
     match place {
         Place::In(bucket, path) => Ok((bucket, path)),
@@ -31,9 +32,9 @@ fn directory(place: Place) -> Answer<(BucketAddress, Bytes)> {
     }
 }
 
-/// The bucket of a directory's snapshot, and what the OM calls it: `DIR/NAME`.
+/// Returns the bucket of a directory's snapshot and the snapshot's name in the OM, which is `DIR/NAME`.
 fn named(place: Place, name: &str) -> Answer<(Option<BucketAddress>, String)> {
-    // It would be one of another directory.
+    // A name with a slash would refer to a snapshot of another directory.
     if name.contains('/') {
         return Err(Fault::new(Exception::IllegalArgument, format!("Snapshot name cannot contain \"/\": {name}")));
     }
@@ -49,7 +50,7 @@ async fn set_allowed(call: &Call, src: &str, is_allowed: bool) -> Answer<Void> {
             UpdateDirectory { bucket: Some(bucket), path, snapshottable: Some(is_allowed), ..Default::default() };
         call.fs.client().update_directory(&call.ctx, update).await.map_err(|error| Fault::at(error, src))?;
     } else if !is_allowed {
-        let text = format!("{src}: the root of a bucket can always have snapshots");
+        let text = format!("{src}: snapshots cannot be disallowed on the root of a bucket");
         return Err(Fault::new(Exception::Unsupported, text));
     }
     Ok(Void {})
@@ -87,7 +88,7 @@ pub async fn rename(call: &Call, request: RenameSnapshotRequest) -> Answer<Void>
     Ok(Void {})
 }
 
-/// A directory's snapshots, numbered from the oldest on.
+/// Lists a directory's snapshots, numbered from the oldest to the newest.
 pub async fn list(call: &Call, request: Src) -> Answer<SnapshotListingResponse> {
     let src = request.src;
     let place = call.place(&src)?;
@@ -127,7 +128,7 @@ pub async fn difference(call: &Call, request: SnapshotDiffRequest) -> Answer<Sna
             break;
         }
         if entries.len() >= ENTRIES_MAX {
-            let text = format!("more than {ENTRIES_MAX} changes: `ozone sh snapshot diff` lists them page by page");
+            let text = format!("the diff exceeds the maximum of {ENTRIES_MAX} entries; use `ozone sh snapshot diff`");
             return Err(Fault::new(Exception::Io, text));
         }
     }
@@ -146,7 +147,7 @@ fn entry(entry: DiffEntry) -> SnapshotDiffEntry {
     SnapshotDiffEntry { fullpath: entry.path, modification_label: label.into(), target_path }
 }
 
-/// Those of the bucket that `/` is, where it is one.
+/// Lists the snapshottable directories of the bucket at `/`. Returns no list if `/` is not a bucket.
 pub async fn directories(call: &Call, _: Void) -> Answer<SnapshottableDirectoriesResponse> {
     let Place::In(bucket, _) = call.place("/")? else { return Ok(SnapshottableDirectoriesResponse { list: None }) };
     let (mut directories, mut start) = (Vec::new(), 0);
@@ -159,7 +160,7 @@ pub async fn directories(call: &Call, _: Void) -> Answer<SnapshottableDirectorie
         }
         start = page.next;
     }
-    Err(Fault::new(Exception::Io, format!("more than {ENTRIES_MAX} snapshottable directories")))
+    Err(Fault::new(Exception::Io, format!("cannot list more than {ENTRIES_MAX} snapshottable directories")))
 }
 
 fn snapshottable(found: Snapshottable) -> SnapshottableDirectory {

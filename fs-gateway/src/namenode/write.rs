@@ -1,5 +1,7 @@
-//! Files that are written to. Their bytes come over the data transfer protocol (`data/write.rs`), block by block; each block belongs to the file once its last
-//! byte is answered, so nothing is left to be done when the client says that it is complete.
+//! Handlers for writing files: create, append, block allocation, leases and pipeline recovery.
+//!
+//! The data arrives block by block over the data transfer protocol (`data/write.rs`). A block is part of the file once
+//! its last packet is acknowledged, so `complete` has no data left to commit.
 
 use std::time::Duration;
 
@@ -22,7 +24,7 @@ use crate::state::topology::Ends;
 use crate::state::{self, BLOCK_UNIT, is_hadoops};
 use crate::ticket::Ticket;
 
-/// `create_flag`.
+/// Bits of `create_flag`.
 const CREATE: u32 = 1;
 const OVERWRITE: u32 = 2;
 const APPEND: u32 = 4;
@@ -38,7 +40,7 @@ pub async fn create(call: &Call, request: CreateRequest) -> Answer<FileStatusRes
         }
     }
     if block_size == 0 || !block_size.is_multiple_of(BLOCK_UNIT) {
-        let text = format!("{src}: a block size of {block_size}; a multiple of {BLOCK_UNIT} is needed");
+        let text = format!("{src}: block size {block_size} is not a positive multiple of {BLOCK_UNIT}");
         return Err(Fault::new(Exception::Io, text));
     }
     let creation = Creation {
@@ -55,15 +57,16 @@ pub async fn create(call: &Call, request: CreateRequest) -> Answer<FileStatusRes
     Ok(FileStatusResponse { fs: Some(opened_status(&status)) })
 }
 
-/// For a file to be closed that could not be written to.
+/// Timeout for closing a file after a failed `append`.
 const CLOSE_WITHIN: Duration = Duration::from_secs(30);
 
-/// An open file as its writer knows it: by its lease, which stays while the file is renamed, and with one replica, so that the writer asks for no other in place of a gateway that died.
+/// Returns the status of an open file for its writer. The file ID is the lease, which survives renames. The replication
+/// is 1, so that the writer does not request a replacement for a failed gateway.
 fn opened_status(status: &FileStatus) -> crate::hadoop::FileStatus {
     crate::hadoop::FileStatus { file_id: Some(status.lease), block_replication: Some(1), ..describe_named(status) }
 }
 
-/// Always goes on in a block of its own.
+/// Opens a file for appending. The appended data always starts a new block.
 pub async fn append(call: &Call, request: AppendRequest) -> Answer<AppendResponse> {
     let AppendRequest { src, client_name: holder } = request;
     let Place::In(bucket, path) = call.place_to("append to", &src).await? else { return Err(Fault::not_a_file(&src)) };
@@ -75,7 +78,7 @@ pub async fn append(call: &Call, request: AppendRequest) -> Answer<AppendRespons
     let opened = fs.client().open_file(&call.ctx, request).await.map_err(|error| Fault::at(error, &src))?;
     let status = FileStatus::from(opened.info.unwrap_or_default());
     if !opened.inline.is_empty() {
-        // They move to a block: what comes behind them can only be in others.
+        // Move the inline data to a block, because a file cannot have both inline data and blocks.
         let moved = async {
             let bucket = kept_as(fs.bucket(&call.ctx, &bucket).await?, status.kept);
             let mut writer = fs.client().leased_writer(&call.ctx, bucket, status.lease, 0);
@@ -83,10 +86,10 @@ pub async fn append(call: &Call, request: AppendRequest) -> Answer<AppendRespons
             writer.sync().await
         };
         if let Err(error) = moved.await {
-            // The client knows of no file that it would have to close.
+            // Close the file here, because the client does not know that it was opened.
             let close = SyncFile { bucket: Some(bucket), lease: status.lease, close: true, ..SyncFile::default() };
             if let Err(error) = fs.client().sync_file(&call.ctx.renewed(CLOSE_WITHIN), close).await {
-                tracing::warn!(%error, path = src, "a file that cannot be appended to stays open until its lease ends");
+                tracing::warn!(%error, path = src, "failed to close file after append error; its lease must expire");
             }
             return Err(error.into());
         }
@@ -95,12 +98,12 @@ pub async fn append(call: &Call, request: AppendRequest) -> Answer<AppendRespons
     Ok(AppendResponse { block: None, stat: Some(opened_status(&status)) })
 }
 
-/// Where in its file a block ends.
+/// Returns the offset in the file at which a block ends.
 fn end_of(block: ExtendedBlock) -> u64 {
     block.generation_stamp.saturating_add(block.num_bytes())
 }
 
-/// Refuses a writer whose lease this gateway knows to be lost.
+/// Fails with `LeaseExpired` if this gateway knows that the writer has lost its lease.
 fn check_lease(call: &Call, lease: u64, holder: &str) -> Answer<()> {
     if call.gateway.lost.get(&lease).is_some() {
         let text = format!("File (inode {lease}) is not open for writing. Holder {holder} has lost its lease.");
@@ -115,22 +118,23 @@ pub async fn add_block(call: &Call, request: AddBlockRequest) -> Answer<LocatedB
     let lease = file_id.unwrap_or(0);
     check_lease(call, lease, &client_name)?;
     let known = match (call.gateway.open.get(&lease), &place) {
-        // A small file costs no question.
+        // The first block of a file that this gateway opened needs no OM call, which keeps small files fast.
         (Some((own, known)), Place::In(bucket, _)) if previous.is_none() && own == *bucket => known,
-        // Another gateway opened it, or may have recovered it by now.
+        // Another gateway opened the file, or may have recovered its pipeline since.
         _ => {
             let ticket = Ticket { lease, ..call.ticket(&place, 0) };
             call.gateway.resume(&ticket, &client_name, 0).await.map_err(|error| Fault::at(error, &src))?
         }
     };
     let start = previous.map_or(known.length, end_of);
-    // Other clients give up where the first is dead, so theirs is the one that is known to live.
+    // Clients other than Hadoop's give up if the first DataNode is dead, so list this gateway first for them.
     let client = if is_hadoops(&client_name) { call.ends.client } else { call.ends.own };
     let mut datanodes = call.gateway.topology.all(Ends { client, ..call.ends });
     datanodes.retain(|datanode| {
         !exclude_nodes.iter().any(|excluded| excluded.id.datanode_uuid == datanode.id.datanode_uuid)
     });
-    // The first writes to as many real datanodes as the bucket wants; the second stands by, another one for each file.
+    // The first gateway writes to the real datanodes. The second is the standby, and is chosen by lease to spread files
+    // over the gateways.
     if let [_, others @ ..] = &mut datanodes[..]
         && let Some(turn) = (lease as usize).checked_rem(others.len())
     {
@@ -150,38 +154,40 @@ pub async fn add_block(call: &Call, request: AddBlockRequest) -> Answer<LocatedB
         standby: datanodes.get(1).map(|standby| standby.id.datanode_uuid.clone()).unwrap_or_default(),
         ..call.ticket(&place, start)
     };
-    // A recovery names nothing but the block.
+    // A pipeline recovery request contains only the block, so encode the bucket in the block pool ID.
     let pool_id = format!("{}/{}/{}", call.gateway.pool, ticket.volume, ticket.bucket);
     let mut block = call.located(ticket, block_id(lease, start, known.block_size), 0, datanodes);
     block.b.pool_id = pool_id;
     Ok(LocatedBlockResponse { block })
 }
 
-/// A pipeline broke: the token with which its block goes on at the standby, which asks the OM whose the file is, and how far.
+/// Handles `updateBlockForPipeline`: issues the token with which the client resumes a block at the standby after a
+/// pipeline failure. The standby then gets the lease holder and the file length from the OM.
 pub async fn update_block(call: &Call, request: UpdateBlockRequest) -> Answer<LocatedBlockResponse> {
     let b = request.block;
-    // The OM is not asked: to it a lease has ended too where only the answer to the end of the last block was lost.
+    // Do not check the lease with the OM. If only the last block's final acknowledgement was lost, the OM has already
+    // ended the lease, but recovery must still succeed.
     check_lease(call, file_of(b.block_id), &request.client_name)?;
     let bucket = b.pool_id.strip_prefix(&call.gateway.pool).map(|bucket| Root::Volumes.find(bucket));
     let Some(Ok(place @ Place::In(..))) = bucket else {
-        return Err(Fault::new(Exception::Io, format!("block {} of {} is not being written", b.block_id, b.pool_id)));
+        return Err(Fault::new(Exception::Io, format!("block {} of pool {} is not open", b.block_id, b.pool_id)));
     };
     let ticket = Ticket { lease: file_of(b.block_id), ..call.ticket(&place, b.generation_stamp) };
     let block = call.located(ticket, b.block_id, b.num_bytes(), Vec::new());
     Ok(LocatedBlockResponse { block: LocatedBlock { b, ..block } })
 }
 
-/// Which gateway takes a block's bytes is written down nowhere.
+/// Does nothing, because the gateways of a pipeline are not recorded anywhere.
 pub async fn update_pipeline(_: &Call, _: Void) -> Answer<Void> {
     Ok(Void {})
 }
 
-/// What was not synced of it is in nobody's file.
+/// Does nothing, because a block's unsynced data never became part of the file.
 pub async fn abandon_block(_: &Call, _: Void) -> Answer<Void> {
     Ok(Void {})
 }
 
-/// What a sync answered belongs to the file already.
+/// Only checks the lease, because the data of an acknowledged sync is already part of the file.
 pub async fn fsync(call: &Call, request: FsyncRequest) -> Answer<Void> {
     check_lease(call, request.file_id(), &request.client_name)?;
     Ok(Void {})
@@ -198,7 +204,7 @@ pub async fn complete(call: &Call, request: CompleteRequest) -> Answer<Bool> {
     let close = SyncFile { bucket: Some(bucket.clone()), lease, close: true, ..SyncFile::default() };
     match call.fs.client().sync_file(&call.ctx, close).await {
         Ok(_) => {}
-        // It was closed through another gateway, or taken from its writer.
+        // Another gateway closed the file, or the writer's lease was recovered.
         Err(error) if error.code == ErrorCode::LeaseEnded => {
             let status = call.fs.status(&call.ctx, &place).await.map_err(|error| Fault::at(error, &src))?;
             if !is_complete(&status, lease, last.map_or(0, end_of)) {
@@ -211,7 +217,7 @@ pub async fn complete(call: &Call, request: CompleteRequest) -> Answer<Bool> {
     Ok(Bool { result: true })
 }
 
-/// Whether this is the file that was written under `lease`, closed, and with all its bytes up to `end`.
+/// Returns whether `status` is of the file that was written under `lease`, is closed, and has at least `end` bytes.
 fn is_complete(status: &FileStatus, lease: u64, end: u64) -> bool {
     lease != 0 && status.last_lease == lease && status.lease == 0 && status.length >= end
 }
@@ -221,7 +227,7 @@ pub async fn renew_lease(call: &Call, request: ClientName) -> Answer<Void> {
     Ok(Void {})
 }
 
-/// Done when it answers.
+/// Recovers a file's lease synchronously, so the file is closed when the call returns.
 pub async fn recover_lease(call: &Call, request: Src) -> Answer<Bool> {
     let place = call.place_to("recover the lease of", &request.src).await?;
     let status = call.status(&place, &request.src).await?;
@@ -231,7 +237,7 @@ pub async fn recover_lease(call: &Call, request: Src) -> Answer<Bool> {
     let Place::In(bucket, path) = place.clone() else { return Err(Fault::not_a_file(&request.src)) };
     let recover = RecoverLease { bucket: Some(bucket), path };
     call.fs.client().recover_lease(&call.ctx, recover).await.map_err(|error| Fault::at(error, &request.src))?;
-    // A file that was renamed meanwhile is still its writer's.
+    // If the file was renamed in the meantime, its writer still holds the lease.
     if status.lease != 0
         && let Ok(now) = call.fs.status(&call.ctx, &place).await
         && (now.lease, now.last_lease) == (0, status.lease)
@@ -250,9 +256,9 @@ mod tests {
     #[test]
     fn only_the_writers_own_closed_file_is_complete() {
         for (what, lease, last_lease, length, expected) in [
-            ("its own", 0, 7, 10, true),
+            ("closed by its writer", 0, 7, 10, true),
             ("recovered before its end", 0, 7, 9, false),
-            ("open by another", 8, 8, 10, false),
+            ("opened by another writer", 8, 8, 10, false),
             ("overwritten", 0, 8, 10, false),
             ("replaced by an older file", 0, 6, 10, false),
             ("overwritten over S3", 0, 0, 10, false),

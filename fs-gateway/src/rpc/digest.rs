@@ -1,4 +1,5 @@
-//! The server's side of DIGEST-MD5 (RFC 2831) with `qop=auth`: both ends show that they know a password, which is never sent.
+//! The server side of DIGEST-MD5 (RFC 2831) with `qop=auth`. Client and server prove to each other that they know a
+//! password, without sending it.
 
 use std::collections::BTreeMap;
 
@@ -6,13 +7,13 @@ use ozone_common::Error;
 use ozone_common::delegation::verify_secret;
 use ozone_md5::md5;
 
-/// LIMIT: bytes of a response (section 2.1.2).
+/// LIMIT: maximum size of a response in bytes (RFC 2831, section 2.1.2).
 const RESPONSE_MAX: usize = 4095;
 
-/// What the server says first; good for one response.
+/// The server's challenge, which is valid for one response.
 pub(super) struct Challenge {
     pub protocol: &'static str,
-    /// Also the server's name.
+    /// The realm, which is also the server's name.
     pub realm: &'static str,
     pub nonce: String,
 }
@@ -22,9 +23,10 @@ impl Challenge {
         format!(r#"realm="{}",nonce="{}",qop="auth",charset=utf-8,algorithm=md5-sess"#, self.realm, self.nonce)
     }
 
-    /// Verifies the client's proof and returns the server's (section 2.1.2.1).
+    /// Verifies the client's digest and returns the server's (section 2.1.2.1).
     ///
-    /// Realm, nonce, count, protection and address are taken from the challenge, so a response that was made for other ones fails.
+    /// The realm, nonce, nonce count, `qop` and `digest-uri` come from the challenge and not from the response, so a
+    /// response to a different challenge fails.
     pub fn verify(&self, response: &Response, password: &str) -> Result<String, Error> {
         let Self { protocol, realm, nonce } = self;
         let Response { username, cnonce, digest } = response;
@@ -39,7 +41,7 @@ impl Challenge {
     }
 }
 
-/// What the client answers.
+/// The client's response to a challenge.
 pub(super) struct Response {
     pub username: String,
     cnonce: String,
@@ -47,7 +49,7 @@ pub(super) struct Response {
 }
 
 impl Response {
-    /// Reads `name=value,name="value"`; `None` where that is malformed, or a name is missing or repeated.
+    /// Parses `name=value,name="value"`. Returns `None` if the input is malformed, or a name is missing or repeated.
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let mut rest = std::str::from_utf8(bytes).ok().filter(|text| text.len() <= RESPONSE_MAX)?;
         let mut values = BTreeMap::new();
@@ -64,7 +66,7 @@ impl Response {
     }
 }
 
-/// A value without its quotes and escapes, and what follows it.
+/// Splits the first value off `text`. Returns the value, unquoted and unescaped, and the remaining text.
 fn split_value(text: &str) -> Option<(String, &str)> {
     let Some(quoted) = text.strip_prefix('"') else {
         let (value, rest) = text.split_once(',').unwrap_or((text, ""));
@@ -84,7 +86,7 @@ fn split_value(text: &str) -> Option<(String, &str)> {
 mod tests {
     use super::*;
 
-    /// The example of section 4.
+    /// The example response from RFC 2831, section 4.
     const RESPONSE: &str = include_str!("corpus/rfc2831");
     const NONCE: &str = "OA6MG9tEQGm2hh";
 

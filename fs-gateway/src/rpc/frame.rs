@@ -1,4 +1,4 @@
-//! Messages of Hadoop's RPC: a length of four bytes, then parts, each with its own length before it.
+//! Hadoop RPC framing. A frame is a four-byte length followed by length-delimited protobuf messages.
 
 use std::time::Duration;
 
@@ -11,30 +11,33 @@ use tokio::time::{Instant, timeout_at};
 use crate::message::{FIELDS_MAX, Malformed, TRUSTED, part_within};
 use crate::state::STREAM;
 
-/// LIMIT: bytes of a request. Those of files are small; HDFS's own bound (`ipc.maximum.data.length`, 64 MiB) is for reports of datanodes.
+/// LIMIT: maximum size of a request in bytes. File requests are small; HDFS's own limit (`ipc.maximum.data.length`, 64
+/// MiB) is sized for DataNode block reports.
 const FRAME_MAX: usize = STREAM as usize;
-/// Why a frame cannot be had.
+/// The reason why a frame could not be read.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Broken {
-    /// The other side is gone, or has to be: it sends only a part, or more than there is room for now. It will ask again on another connection.
+    /// The connection must be closed: the client disconnected or stalled mid-frame, or no memory is available for the
+    /// frame. The client will retry on a new connection.
     Ended,
-    /// What it says is not RPC.
+    /// The data is not valid Hadoop RPC.
     Malformed(String),
 }
 
 impl std::fmt::Display for Broken {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Ended => f.write_str("the message ends too early"),
+            Self::Ended => f.write_str("incomplete RPC frame"),
             Self::Malformed(why) => f.write_str(why),
         }
     }
 }
 
-/// A message, and what it takes of the gateway's memory while it is there.
+/// A frame's bytes and, for a large frame, its memory reservation.
 pub(crate) type Frame = (Bytes, Option<Reservation>);
 
-/// The rest of a message whose length has come. `stall`: how long all of it may take, so that a trickle cannot keep its memory.
+/// Reads the body of a frame whose length has already been read. The whole body must arrive within `stall_timeout`, so
+/// that a trickling client cannot hold the memory indefinitely.
 pub(crate) async fn read(
     stream: &mut (impl AsyncRead + Unpin),
     length: u32,
@@ -43,7 +46,7 @@ pub(crate) async fn read(
 ) -> Result<Frame, Broken> {
     let length = length as usize;
     if length > FRAME_MAX {
-        return Err(Broken::Malformed(format!("a request of {length} bytes; {FRAME_MAX} are the most")));
+        return Err(Broken::Malformed(format!("a request of {length} bytes exceeds the maximum of {FRAME_MAX}")));
     }
     let reservation = match length {
         ..=TRUSTED => None,
@@ -61,18 +64,18 @@ pub(crate) async fn read(
     Ok((frame.freeze(), reservation))
 }
 
-/// Takes a part off a message.
+/// Removes the next message from `frame` and decodes it.
 pub(crate) fn part<M: Message + Default>(frame: &mut Bytes) -> Result<M, Broken> {
     part_within(frame, FIELDS_MAX).map_err(|Malformed(reason)| Broken::Malformed(reason))
 }
 
-/// A message of these parts.
+/// Encodes a frame that consists of `header` and the already encoded `body`.
 pub(crate) fn write(head: &impl Message, rest: &[u8]) -> Bytes {
     let own = head.encoded_len();
     let length = prost::length_delimiter_len(own) + own + rest.len();
     let mut frame = BytesMut::with_capacity(4 + length);
     frame.put_u32(length as u32);
-    head.encode_length_delimited(&mut frame).expect("a buffer grows");
+    head.encode_length_delimited(&mut frame).expect("BytesMut grows as needed");
     frame.put_slice(rest);
     frame.freeze()
 }
@@ -103,7 +106,11 @@ mod tests {
         assert!(matches!(read(&[], 0x7fff_ffff).await, Err(Broken::Malformed(_))));
         let large = vec![0; FRAME_MAX];
         let held = read(&large, FRAME_MAX as u32).await.unwrap();
-        assert_eq!(read(&large, FRAME_MAX as u32).await.err(), Some(Broken::Ended), "there is no room for another");
+        assert_eq!(
+            read(&large, FRAME_MAX as u32).await.err(),
+            Some(Broken::Ended),
+            "the first frame holds all the memory"
+        );
         drop(held);
         assert!(read(&large, FRAME_MAX as u32).await.is_ok());
         assert!(part::<RequestHeader>(&mut Bytes::from_static(&[200, 1, 0])).is_err());

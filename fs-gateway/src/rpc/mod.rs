@@ -1,4 +1,5 @@
-//! Hadoop's RPC, version 9: who calls, and call after call on one connection, answered as they are ready.
+//! The server for Hadoop RPC, version 9. It authenticates a connection, runs the connection's calls concurrently, and
+//! sends each response when it is ready.
 //!
 //! ```text
 //!   hrpc 9 CLASS AUTH ──▶ [SASL: sasl.rs] ──▶ connection context (user, protocol) ──▶ calls ──▶ namenode::METHODS
@@ -34,18 +35,18 @@ use crate::namenode::{self, Call};
 use crate::state::topology::Ends;
 use crate::state::{CallName, Gateway};
 
-/// The version of Hadoop's RPC that is spoken.
+/// The supported version of Hadoop RPC.
 const VERSION: u8 = 9;
-/// How a connection says that it wants SASL.
+/// The authentication protocol in the connection header that selects SASL.
 const SASL: u8 = 0xdf;
-/// Numbers of calls that are none.
+/// Reserved call IDs, which mark messages that are not calls.
 const CONTEXT_CALL: i32 = -3;
 const PING_CALL: i32 = -4;
 const SASL_CALL: i32 = -33;
 const NO_CALL: i32 = -1;
-/// `rpc_kind` of protocol buffers.
+/// The `rpc_kind` value for protocol buffers.
 const PROTOCOL_BUFFERS: u32 = 2;
-/// Details of errors.
+/// Values of `error_detail` in a response header.
 const NO_SUCH_METHOD: u32 = 2;
 const NO_SUCH_PROTOCOL: u32 = 3;
 const INVALID_HEADER: u32 = 12;
@@ -54,17 +55,17 @@ const VERSION_MISMATCH: u32 = 14;
 const UNAUTHORIZED: u32 = 15;
 
 const CLIENT_PROTOCOL: &str = "org.apache.hadoop.hdfs.protocol.ClientProtocol";
-/// LIMIT: calls of one connection that are worked on at once; more are read later.
+/// LIMIT: maximum number of concurrent calls per connection. At the limit, the gateway stops reading further calls.
 const CALLS_MAX: usize = 256;
-/// A UUID.
+/// Length of a client ID, which is a UUID.
 const CLIENT_ID_BYTES: usize = 16;
-/// How long a connection may idle: longer than clients keep one that they do not use.
+/// Time for which a connection may be idle. Clients close unused connections sooner than this.
 const IDLE: Duration = Duration::from_secs(600);
 
-/// Where answers wait for their turn on the wire.
+/// The queue of encoded responses that wait to be written to the connection.
 type Answers = mpsc::Sender<Bytes>;
 
-/// A connection whose client has said who it is.
+/// The state of an authenticated connection.
 struct Session {
     user: Arc<str>,
     proof: Proof,
@@ -73,13 +74,13 @@ struct Session {
     fs: FileSystem,
 }
 
-/// Serves one connection of `hdfs://`, where `/` is what the settings say, until the client or the gateway ends it.
+/// Serves one `hdfs://` connection, on which `/` is `fs.root`, until the client closes it or the gateway shuts down.
 pub(crate) async fn serve(stream: TcpStream, gateway: Arc<Gateway>, shutdown: CancellationToken) -> io::Result<()> {
     let fs = gateway.fs.clone();
     converse(stream, gateway, fs, shutdown).await
 }
 
-/// Serves one of `ofs://`, where `/` has all volumes.
+/// Serves one `ofs://` connection, on which `/` contains all volumes.
 pub(crate) async fn serve_volumes(
     stream: TcpStream,
     gateway: Arc<Gateway>,
@@ -106,12 +107,13 @@ async fn converse(
         shutdown.run_until_cancelled(calls).await;
         Ok(())
     };
-    // Calls that are worked on hold the channel: their answers still go out. Nothing more is read for one who takes no answers.
+    // Running calls keep the channel open, so their responses are still sent after reading stops. If the client stops
+    // reading responses, the gateway stops reading calls.
     tokio::try_join!(writing, reading).map(drop)
 }
 
 async fn send(stream: OwnedWriteHalf, mut answers: mpsc::Receiver<Bytes>, stall: Duration) -> io::Result<()> {
-    // Those that are ready together, as the answers of one commit are, go out together.
+    // Buffer the writes, so that responses that are ready together, such as those of one commit, are sent together.
     let mut stream = BufWriter::new(stream);
     while let Some(answer) = answers.recv().await {
         let writing = async {
@@ -120,7 +122,9 @@ async fn send(stream: OwnedWriteHalf, mut answers: mpsc::Receiver<Bytes>, stall:
         };
         match timeout(stall, writing).await {
             Ok(written) => written?,
-            Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the client takes no answers")),
+            Err(_) => {
+                return Err(io::Error::new(io::ErrorKind::TimedOut, "timed out sending a response to the client"));
+            }
         }
     }
     Ok(())
@@ -134,7 +138,7 @@ async fn receive(
     answers: Answers,
 ) {
     let fatal = async |call: i32, detail: u32, class: &str, message: String| {
-        tracing::debug!(message, "a connection of Hadoop's RPC is refused");
+        tracing::debug!(message, "closing a Hadoop RPC connection after a fatal error");
         let header = RpcResponseHeader {
             call_id: call as u32,
             status: Status::Fatal.into(),
@@ -144,7 +148,7 @@ async fn receive(
             error_detail: Some(detail),
             ..Default::default()
         };
-        // One who is gone needs no answer.
+        // The send fails only if the client has disconnected.
         answers.send(frame::write(&header, &[])).await.ok();
     };
     let stall = gateway.config.message_timeout();
@@ -156,13 +160,13 @@ async fn receive(
     match &head {
         [b'G', b'E', b'T', b' ', ..] => {
             let text = "HTTP/1.1 404 Not Found\r\nContent-type: text/plain\r\n\r\n\
-                        This is Hadoop's RPC and no web page: WebHDFS has a port of its own.\r\n";
+                        This is the Hadoop RPC port, not an HTTP port. WebHDFS uses a separate port.\r\n";
             answers.send(Bytes::from_static(text.as_bytes())).await.ok();
             return;
         }
         [b'h', b'r', b'p', b'c', VERSION, _, 0 | SASL] => {}
         [b'h', b'r', b'p', b'c', VERSION, _, auth] => {
-            let text = format!("authentication {auth:#x} is not known: 0 (simple) is");
+            let text = format!("unsupported authentication protocol {auth:#x}; expected 0 (none) or 0xdf (SASL)");
             return fatal(NO_CALL, UNAUTHORIZED, "java.io.IOException", text).await;
         }
         [b'h', b'r', b'p', b'c', version, ..] => {
@@ -170,7 +174,7 @@ async fn receive(
             return fatal(NO_CALL, VERSION_MISMATCH, "org.apache.hadoop.ipc.RPC$VersionMismatch", text).await;
         }
         _ => {
-            let text = "this is Hadoop's RPC, whose connections begin with `hrpc`".to_owned();
+            let text = "invalid connection header: a Hadoop RPC connection must begin with `hrpc`".to_owned();
             return fatal(NO_CALL, VERSION_MISMATCH, "org.apache.hadoop.ipc.RPC$VersionMismatch", text).await;
         }
     }
@@ -178,11 +182,11 @@ async fn receive(
     let mut session: Option<Arc<Session>> = None;
     let mut login = Login::new(gateway.clone(), ends.client);
     loop {
-        // LIMIT: a client that is not known yet may neither idle nor take any of the gateway's memory.
+        // LIMIT: an unauthenticated client may neither stay idle nor reserve any of the gateway's memory.
         let patience = if session.is_some() { IDLE } else { stall };
         let Ok(Ok(length)) = timeout(patience, stream.read_u32()).await else { return };
         if session.is_none() && length as usize > TRUSTED {
-            let text = format!("a message of {length} bytes before the connection's context");
+            let text = format!("a message of {length} bytes is too large before the connection context");
             return fatal(NO_CALL, BAD_REQUEST, "java.io.IOException", text).await;
         }
         let (mut frame, memory) = match frame::read(&mut stream, length, &gateway.messages, stall).await {
@@ -195,7 +199,8 @@ async fn receive(
             Err(error) => return fatal(NO_CALL, INVALID_HEADER, "java.io.IOException", error.to_string()).await,
         };
         if header.client_id.len() > CLIENT_ID_BYTES {
-            let text = format!("a client id of {} bytes; it has {CLIENT_ID_BYTES}", header.client_id.len());
+            let text =
+                format!("a client ID of {} bytes exceeds the maximum of {CLIENT_ID_BYTES}", header.client_id.len());
             return fatal(header.call_id, INVALID_HEADER, "java.io.IOException", text).await;
         }
         match header.call_id {
@@ -211,7 +216,7 @@ async fn receive(
                 Err(fault) => return fatal(SASL_CALL, UNAUTHORIZED, fault.exception.class(), fault.message).await,
             },
             CONTEXT_CALL if session.is_some() => {
-                let text = "the connection has its context already".to_owned();
+                let text = "the connection context was already received".to_owned();
                 return fatal(NO_CALL, INVALID_HEADER, "java.io.IOException", text).await;
             }
             CONTEXT_CALL => match frame::part::<IpcConnectionContext>(&mut frame) {
@@ -230,11 +235,11 @@ async fn receive(
             },
             call => {
                 let Some(session) = session.clone().filter(|_| call >= 0) else {
-                    let text = "a call before the connection's context".to_owned();
+                    let text = "received a call before the connection context".to_owned();
                     return fatal(call, INVALID_HEADER, "java.io.IOException", text).await;
                 };
                 if header.rpc_kind != Some(PROTOCOL_BUFFERS) {
-                    let text = format!("calls of kind {:?}; only protocol buffers (2) are known", header.rpc_kind);
+                    let text = format!("unsupported RPC kind {:?}; expected 2 (protocol buffers)", header.rpc_kind);
                     return fatal(call, INVALID_HEADER, "java.io.IOException", text).await;
                 }
                 if let Err(fault) = login.recheck().await {
@@ -242,13 +247,14 @@ async fn receive(
                 }
                 let Ok(place) = places.clone().acquire_owned().await else { return };
                 let (gateway, answers) = (gateway.clone(), answers.clone());
-                // It goes on where the connection breaks: the client repeats it on another one.
+                // The call runs to completion even if the connection breaks, because the client retries it on a new
+                // one.
                 tokio::spawn(async move {
-                    let answer = answer(&gateway, session, &header, frame).await;
-                    // No change that was made is refused here: its answer is small.
-                    let answer = counted(answer, &gateway.messages)
+                    let response = answer(&gateway, session, &header, frame).await;
+                    // This never rejects the response of a completed modification, because such responses are small.
+                    let response = counted(response, &gateway.messages)
                         .unwrap_or_else(|fault| refusal(&header, Some(1), fault.exception.class(), fault.message));
-                    answers.send(answer).await.ok();
+                    answers.send(response).await.ok();
                     drop((place, memory));
                 });
             }
@@ -267,7 +273,7 @@ fn success(header: &RpcRequestHeader) -> RpcResponseHeader {
     }
 }
 
-/// The answer to a call that failed.
+/// Encodes the response to a failed call.
 fn refusal(header: &RpcRequestHeader, detail: Option<u32>, class: &str, message: String) -> Bytes {
     let header = RpcResponseHeader {
         status: Status::Error.into(),
@@ -279,20 +285,21 @@ fn refusal(header: &RpcRequestHeader, detail: Option<u32>, class: &str, message:
     frame::write(&header, &[])
 }
 
-/// User, client and number of a call in 64 bits; 0 where the client has no id.
+/// Hashes the user, client ID and call ID into 64 bits. Returns 0 if the client sent no client ID.
 fn call_id(user: &str, header: &RpcRequestHeader) -> u64 {
     let name = [&header.client_id[..], &header.call_id.to_be_bytes(), user.as_bytes()].concat();
     let digest = ring::digest::digest(&ring::digest::SHA256, &name);
     digest.as_ref().first_chunk().filter(|_| !header.client_id.is_empty()).map_or(0, |first| u64::from_be_bytes(*first))
 }
 
-/// What a call's answer is kept under; nothing where the client has no id. Clients choose their ids, so only the user keeps one from another's answers.
+/// Returns the call's key in the retry cache, or `None` if the client sent no client ID. Clients choose their own IDs,
+/// so the key includes the user to keep one user from reading another's responses.
 fn call_name(user: &Arc<str>, header: &RpcRequestHeader) -> Option<CallName> {
-    // Not a part of the request, which would be kept with it.
+    // Copy the client ID, because a slice would keep the whole request in memory.
     (!header.client_id.is_empty()).then(|| (user.clone(), Bytes::copy_from_slice(&header.client_id), header.call_id))
 }
 
-/// Makes a call, and its answer as it goes over the wire.
+/// Executes a call and returns its encoded response.
 async fn answer(gateway: &Arc<Gateway>, session: Arc<Session>, header: &RpcRequestHeader, mut frame: Bytes) -> Bytes {
     let failed = |detail: Option<u32>, class: &str, message: String| refusal(header, detail, class, message);
     let request: RequestHeader = match frame::part(&mut frame) {
@@ -328,7 +335,7 @@ async fn answer(gateway: &Arc<Gateway>, session: Arc<Session>, header: &RpcReque
         return run.await.unwrap_or_else(|failure| failure);
     };
     let cell = gateway.answers.get_or_put(&name, Arc::default);
-    // A failure is none to keep: what is repeated then may succeed.
+    // Failures are not cached, because a retry may succeed.
     match cell.get_or_try_init(|| run).await {
         Ok(reply) => reply.clone(),
         Err(failure) => failure,

@@ -1,10 +1,11 @@
-//! Who the client of a connection is.
+//! SASL authentication of a Hadoop RPC connection.
 //!
 //! ```text
-//!   NEGOTIATE ──▶ we offer TOKEN with a challenge, and SIMPLE where claims are believed
-//!   INITIATE TOKEN, response ──▶ SUCCESS, our own proof        INITIATE SIMPLE ──▶ no answer
+//!   NEGOTIATE ──▶ the gateway offers TOKEN with a challenge, and SIMPLE if it is allowed
+//!   INITIATE TOKEN, response ──▶ SUCCESS, the server's digest        INITIATE SIMPLE ──▶ no response
 //! ```
-//! User name and password of DIGEST-MD5 are the token's identifier and password in Base64. A client without tokens skips all of this.
+//! The DIGEST-MD5 user name and password are the delegation token's identifier and password in Base64. A client without
+//! tokens skips SASL.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -22,17 +23,17 @@ use crate::hadoop::RpcSasl;
 use crate::hadoop::rpc_sasl::Auth;
 use crate::state::Gateway;
 
-/// `state` of a message.
+/// Values of `state` in a SASL message.
 const SUCCESS: u32 = 0;
 const NEGOTIATE: u32 = 1;
 const INITIATE: u32 = 2;
-/// Methods.
+/// Names of the authentication methods.
 const TOKEN: &str = "TOKEN";
 const SIMPLE: &str = "SIMPLE";
-/// LIMIT: how long an open connection goes on with a token that was cancelled or has expired.
+/// LIMIT: maximum time for which an open connection keeps working after its token is canceled or expires.
 const RECHECK: Duration = Duration::from_secs(60);
 
-/// The authentication of one connection, which has to end after any error.
+/// The authentication state of one connection. After any error, the caller must close the connection.
 pub(super) struct Login {
     gateway: Arc<Gateway>,
     peer: IpAddr,
@@ -43,7 +44,7 @@ enum State {
     New,
     Challenged(Challenge),
     Simple,
-    /// `checked`: when the token was last found valid, as time since boot.
+    /// The client proved that it holds `token`. `checked` is the time since boot at which the token was last validated.
     Proven {
         token: ValidToken,
         checked: Duration,
@@ -55,9 +56,10 @@ impl Login {
         Self { gateway, peer, state: State::New }
     }
 
-    /// Takes a message of SASL, and returns the answer if the client waits for one.
+    /// Processes a SASL message, and returns the response if the client expects one.
     pub async fn step(&mut self, mut message: Bytes) -> Answer<Option<RpcSasl>> {
-        let message: RpcSasl = frame::part(&mut message).map_err(|_| refusal("a malformed message"))?;
+        let message: RpcSasl =
+            frame::part(&mut message).map_err(|error| refusal(&format!("malformed message: {error}")))?;
         let method = message.auths.first().map(|chosen| chosen.method.as_str());
         match (std::mem::replace(&mut self.state, State::Simple), message.state, method) {
             (State::New, NEGOTIATE, _) => Ok(Some(self.offer())),
@@ -65,11 +67,11 @@ impl Login {
                 self.verify(challenge, message.token()).await.map(Some)
             }
             (State::New | State::Challenged(_), INITIATE, Some(SIMPLE)) => Ok(None),
-            _ => Err(refusal("a message out of order, or a method that was not offered")),
+            _ => Err(refusal("unexpected message, or an authentication method that was not offered")),
         }
     }
 
-    /// The user of the connection. Beside a token, the `claimed` name has no say.
+    /// Returns the connection's user. If the client authenticated with a token, the `claimed` name is ignored.
     pub fn user(&self, claimed: &str) -> Answer<(Arc<str>, Proof)> {
         match &self.state {
             State::Proven { token, .. } => Ok((token.owner.clone(), token.proof)),
@@ -77,7 +79,7 @@ impl Login {
         }
     }
 
-    /// Makes sure that the connection's token, if it has one, was valid lately.
+    /// Validates the connection's token again, if it has one and [`RECHECK_INTERVAL`] has passed since the last check.
     pub async fn recheck(&mut self) -> Answer<()> {
         let State::Proven { token, checked } = &mut self.state else { return Ok(()) };
         let now = self.gateway.env.clock.boot();
@@ -107,9 +109,9 @@ impl Login {
     }
 
     async fn verify(&mut self, challenge: Challenge, response: &[u8]) -> Answer<RpcSasl> {
-        let response = Response::parse(response).ok_or_else(|| refusal("a malformed response"))?;
+        let response = Response::parse(response).ok_or_else(|| refusal("malformed DIGEST-MD5 response"))?;
         let identifier =
-            BASE64_STANDARD.decode(&response.username).map_err(|_| refusal("a name that is not Base64"))?;
+            BASE64_STANDARD.decode(&response.username).map_err(|_| refusal("the user name is not valid Base64"))?;
         let token = auth::find_token(&self.gateway, identifier.into()).await?;
         let proof = challenge.verify(&response, &BASE64_STANDARD.encode(&token.password))?;
         self.state = State::Proven { token, checked: self.gateway.env.clock.boot() };

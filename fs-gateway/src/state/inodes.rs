@@ -1,25 +1,27 @@
-//! Files by number, for clients that keep a reference to a file and not its path (Hadoop's `PathHandle`, `/.reserved/.inodes/NUMBER`).
+//! Resolves inode IDs to paths, for clients that refer to a file by ID (Hadoop's `PathHandle`,
+//! `/.reserved/.inodes/ID`).
 //!
-//! Nothing in the cluster leads from a file's number to its path: an index of all files for the few that are ever looked for so would cost every file some 60 bytes. The
-//! gateway remembers those that it described lately, and follows renames that go through it. A reference that it cannot follow is to a file that does not exist; it never
-//! leads to another one, since whoever uses it compares the number.
+//! The cluster has no index from inode ID to path. It would cost about 60 bytes for every file and be used for very
+//! few. Instead, the gateway caches the files whose status it returned recently, and follows the renames that it
+//! serves. An ID that is not in the cache is reported as not found. An ID never resolves to the wrong file, because
+//! callers compare it with the ID of the file that they find.
 
 use ozone_client::fs::path::Place;
 
 use super::fifo_cache::FifoCache;
 
-/// Where such paths begin.
+/// The prefix of inode paths.
 const PREFIX: &str = "/.reserved/.inodes/";
-/// LIMIT: files remembered.
+/// LIMIT: maximum number of cached files.
 const FILES_MAX: usize = 16_384;
 
-/// See the module.
+/// A bounded two-way map between inode IDs and paths.
 pub(crate) struct Inodes {
     places: FifoCache<u64, Place>,
     numbers: FifoCache<Place, u64>,
 }
 
-/// The number that a path names.
+/// Returns the inode ID in an inode path, or `None` for any other path.
 pub(crate) fn number(path: &str) -> Option<u64> {
     path.strip_prefix(PREFIX)?.parse().ok()
 }
@@ -29,7 +31,7 @@ impl Inodes {
         Self { places: FifoCache::new(FILES_MAX), numbers: FifoCache::new(FILES_MAX) }
     }
 
-    /// A file was described.
+    /// Records the location of a file whose status was returned to a client.
     pub fn seen(&self, number: u64, place: &Place) {
         if self.places.get(&number).as_ref() != Some(place) {
             self.places.put(number, place.clone());
@@ -37,14 +39,14 @@ impl Inodes {
         }
     }
 
-    /// A file got another path.
+    /// Updates the location of a renamed file, if the file is cached.
     pub fn renamed(&self, from: &Place, to: &Place) {
         if let Some(number) = self.numbers.get(from) {
             self.seen(number, to);
         }
     }
 
-    /// Where it was last.
+    /// Returns the last known location of a file.
     pub fn find(&self, number: u64) -> Option<Place> {
         self.places.get(&number)
     }

@@ -37,25 +37,28 @@ use crate::config::Config;
 use crate::error::{Answer, Exception, Fault};
 use crate::ticket::Ticket;
 
-/// What a stream of bytes takes at most, in either direction: what `ozone_client` keeps on its way, with the usual tuning.
+/// Maximum memory in bytes that one read or write stream uses: the data that `ozone_client` keeps in flight with its
+/// default tuning.
 pub(crate) const STREAM: u64 = 8 << 20;
-/// A block's size is a multiple of this, from this on, as HDFS's clients need it for their checksums.
+/// A block size must be a positive multiple of this many bytes, because HDFS clients checksum in chunks of this size.
 pub(crate) const BLOCK_UNIT: u64 = 512;
-/// LIMIT: open files, closed ones, located ones and answers remembered. What is forgotten is asked for again.
+/// LIMIT: maximum number of entries in each cache of leases or downloads. The OM is queried again for evicted entries.
 const FILES_MAX: usize = 16_384;
+/// LIMIT: maximum number of files in the location cache.
 const LOCATED_MAX: usize = 4_096;
-/// LIMIT: blocks of a located file that is remembered.
+/// LIMIT: maximum number of blocks that a file in the location cache may have.
 const LOCATED_BLOCKS_MAX: usize = 256;
+/// LIMIT: maximum number of responses in the retry cache.
 const ANSWERS_MAX: usize = 131_072;
 
-/// A file that somebody writes to through this gateway.
+/// A file that a client is writing through this gateway.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OpenFile {
-    /// Bytes that it has.
+    /// Length of the file in bytes.
     pub length: u64,
-    /// Bytes of its blocks.
+    /// Size of the file's HDFS blocks in bytes.
     pub block_size: u64,
-    /// How they are kept.
+    /// The file's replication, or `None` to use the bucket's.
     pub kept: Option<Replication>,
 }
 
@@ -65,59 +68,62 @@ impl From<&FileStatus> for OpenFile {
     }
 }
 
-/// The rest of a file that clients read block after block, each with a request of its own.
+/// The remaining range of a file that clients read sequentially, with one request per block.
 pub(crate) struct Download {
     pub found: Arc<KeyFound>,
     pub lease: Arc<ReadLease>,
     pub range: Range<u64>,
 }
 
-/// Whether a writer's name is that of Hadoop's own client.
+/// Returns whether an HDFS client name belongs to Hadoop's Java client.
 pub(crate) fn is_hadoops(client: &str) -> bool {
     client.starts_with("DFSClient_")
 }
 
-/// A file's bytes as a user found them, who may read them: user, bucket, path and content name them.
+/// Identifies a file's content as looked up by an authorized user: user, volume, bucket, path and content ID.
 pub(crate) type Named = (String, String, String, Bytes, u64);
-/// A call: its user, the client's id, and its number.
+/// Identifies a call in the retry cache: user, client ID and call ID.
 pub(crate) type CallName = (Arc<str>, Bytes, i32);
 
-/// The gateway's state, but for its listeners.
+/// The gateway's shared state, which excludes its listeners.
 pub(crate) struct Gateway {
     pub fs: FileSystem,
     pub env: Env,
     pub config: Config,
-    /// The bound on bytes under way.
+    /// The memory budget for file data in flight.
     pub memory: Memory,
-    /// The bound on large requests of RPC, and large answers of it and of WebHDFS. ORDER: who has some may wait for `memory`, never the reverse.
+    /// The memory budget for large RPC requests, and for large RPC and WebHDFS responses.
+    /// ORDER: a task that holds some of this budget may wait for `memory`, but never the reverse.
     pub messages: Memory,
-    /// What it holds as the standby of others.
+    /// The data that this gateway buffers as the standby of other gateways.
     pub holdings: Holdings,
-    /// With which block tokens are sealed, the same on every gateway of the cluster.
+    /// The key that signs block tokens. All gateways of a cluster have the same key.
     pub key: hmac::Key,
-    /// The cluster's name to clients of HDFS.
+    /// The block pool ID, which identifies the cluster to HDFS clients.
     pub pool: String,
-    /// Where bytes are brought and fetched.
+    /// The gateways that are reported to clients as DataNodes.
     pub topology: Topology,
-    /// By lease, each with its bucket. Leases can be guessed, and in another bucket one looks as if it had ended.
+    /// The open files by lease. Each entry includes the bucket, because leases can be guessed: used with another
+    /// bucket, a lease must appear to have ended.
     pub open: FifoCache<u64, (BucketAddress, OpenFile)>,
-    /// Leases that ended with their file's last block: the client says later that it is done.
+    /// Leases whose file was closed together with its last block. The client calls `complete` for them later.
     pub closed: FifoCache<u64, ()>,
     /// Leases that their writers are known to have lost.
     pub lost: FifoCache<u64, ()>,
-    /// Where files' bytes are, so that reads of an open stream need not ask.
+    /// Cached block locations, so that the reads of an open stream need no OM call.
     located: FifoCache<Named, Arc<KeyFound>>,
-    /// Files that are being read block after block.
+    /// Files that clients are reading sequentially.
     pub downloads: FifoCache<Named, Weak<Download>>,
-    /// Files that clients of WebHDFS are about to create.
+    /// Files that WebHDFS clients are about to create.
     pub announced: Announced,
-    /// Files that were described lately.
+    /// The paths of files whose status was returned recently, by inode ID.
     pub inodes: Inodes,
-    /// Where files went that streams may have open.
+    /// Recent renames, which let open streams follow their files.
     pub renames: Renames,
-    /// To calls that must not be made twice: a client that lost its connection repeats them, maybe before the first came to its end.
+    /// The responses of calls that must run at most once. A client that loses its connection retries such a call,
+    /// possibly while the first attempt is still running.
     pub answers: FifoCache<CallName, Arc<OnceCell<Bytes>>>,
-    /// Nothing is changed through this gateway: somebody said so (`hdfs dfsadmin -safemode enter`).
+    /// Whether an admin has put this gateway into safe mode (`hdfs dfsadmin -safemode enter`).
     pub is_read_only: AtomicBool,
     calls: AtomicU64,
     root: OnceCell<()>,
@@ -165,38 +171,39 @@ impl Gateway {
         })
     }
 
-    /// Where a file's bytes are, as the user was told lately.
+    /// Returns the cached block locations of a file.
     pub fn located(&self, name: &Named) -> Option<Arc<KeyFound>> {
         self.located.get(name)
     }
 
-    /// Remembers that, unless it is much.
+    /// Caches the block locations of a file, unless the file has too many blocks.
     pub fn remember(&self, name: Named, found: Arc<KeyFound>) {
         if found.blocks.len() <= LOCATED_BLOCKS_MAX {
             self.located.put(name, found);
         }
     }
 
-    /// A file or directory got another path.
+    /// Records that a file or directory was renamed.
     pub fn renamed(&self, from: &Place, to: &Place) {
         self.inodes.renamed(from, to);
         self.renames.add(from, to, self.env.clock.now_ms());
     }
 
-    /// The file of a ticket, which `client` began through another gateway. Syncs of epochs before `epoch` add nothing to it any more.
+    /// Resumes the open file that `client` started to write through another gateway. From then on, the OM rejects syncs
+    /// from epochs before `epoch`.
     pub async fn resume(&self, ticket: &Ticket, client: &str, epoch: u64) -> Result<OpenFile, Error> {
         let request = ResumeFile { bucket: Some(ticket.address()), lease: ticket.lease, holder: client.into(), epoch };
         let opened = self.fs.client().resume_file(&self.context(&ticket.user), request).await?;
         Ok((&FileStatus::from(opened.info.unwrap_or_default())).into())
     }
 
-    /// For one call of a user.
+    /// Creates the context for one call on behalf of `user`.
     pub fn context(&self, user: &str) -> CallContext {
         let id = format!("fs-{:x}", self.calls.fetch_add(1, Ordering::Relaxed));
         CallContext::new(id, Some(user.into()), self.config.request_timeout.duration())
     }
 
-    /// Refuses changes while the gateway is to make none.
+    /// Fails if this gateway is in safe mode.
     pub fn check_writable(&self, what: &str, path: &str) -> Answer<()> {
         match self.is_read_only.load(Ordering::Relaxed) {
             false => Ok(()),
@@ -207,7 +214,8 @@ impl Gateway {
         }
     }
 
-    /// Makes the bucket that `/` is where it is absent, for the first user who comes: whoever has no use for a filesystem does not find one among their buckets.
+    /// Creates the `fs.root` bucket if it does not exist, owned by the first caller. The bucket is created on first use
+    /// so that a cluster without filesystem clients does not have it.
     pub async fn make_root(&self, ctx: &CallContext) -> Answer<()> {
         let make = async || {
             let Root::Bucket(bucket) = self.config.root()? else { return Ok(()) };

@@ -1,7 +1,8 @@
-//! Files that clients are about to create.
+//! Tracks the files that WebHDFS clients are about to create.
 //!
-//! Hadoop's `create` returns once the head of its second request is sent, and its caller expects the file to be there. The first request, which is only sent on, tells
-//! that this will come: the same user's reads of that path wait for it.
+//! WebHDFS creates a file in two requests, of which the first is only redirected. Hadoop's `create` returns as soon as
+//! it has sent the headers of the second request, and its caller then expects the file to exist. The gateway therefore
+//! records the first request, and makes the same user's reads of that path wait for the second.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,15 +12,15 @@ use tokio_util::sync::CancellationToken;
 
 use super::fifo_cache::FifoCache;
 
-/// How long after the first request the second is waited for; it may never come.
+/// Maximum time to wait for the second request, which may never arrive, measured from the first.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// LIMIT: files remembered.
+/// LIMIT: maximum number of tracked files.
 const FILES_MAX: usize = 16_384;
 
-/// User and path.
+/// The user and path of a pending create.
 type Name = (Arc<str>, String);
 
-/// See the module.
+/// The pending creates, each with its deadline and a token that is canceled when the create finishes.
 pub(crate) struct Announced(FifoCache<Name, (Instant, CancellationToken)>);
 
 impl Announced {
@@ -27,22 +28,22 @@ impl Announced {
         Self(FifoCache::new(FILES_MAX))
     }
 
-    /// A client was told where to create a file.
+    /// Records that a client was redirected to create a file.
     pub fn begin(&self, name: Name) {
         self.0.put(name, (Instant::now() + PATIENCE, CancellationToken::new()));
     }
 
-    /// It is there, or cannot be made.
+    /// Records that the create succeeded or failed, and wakes the waiting reads.
     pub fn end(&self, name: &Name) {
         if let Some((_, ended)) = self.0.get(name) {
             ended.cancel();
         }
     }
 
-    /// Waits for that.
+    /// Waits until a pending create of the file finishes or times out.
     pub async fn wait(&self, name: &Name) {
         if let Some((until, ended)) = self.0.get(name) {
-            // Else the path is answered for as it is.
+            // After a timeout, the read proceeds with the path's current state.
             timeout_at(until, ended.cancelled()).await.ok();
         }
     }

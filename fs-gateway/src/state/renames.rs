@@ -1,6 +1,8 @@
-//! Renames that went through this gateway lately, so that a stream that is open goes on reading its file, as with HDFS.
+//! Records the recent renames that this gateway served, so that an open stream can keep reading a renamed file, as in
+//! HDFS.
 //!
-//! A block's token names its file by path. What is found here is only a hint: the key-space manager compares the content at the new path, and judges the user's rights there.
+//! A block token identifies its file by path. The new path found here is only a hint: the OM verifies the content ID
+//! and the user's permissions at that path.
 
 use std::collections::VecDeque;
 
@@ -9,7 +11,7 @@ use ozone_client::fs::path::Place;
 use ozone_client::proto::om::v1::BucketAddress;
 use parking_lot::Mutex;
 
-/// LIMIT: renames remembered; the oldest goes first.
+/// LIMIT: maximum number of recorded renames. The oldest is evicted first.
 const RENAMES_MAX: usize = 16_384;
 
 struct Rename {
@@ -19,12 +21,12 @@ struct Rename {
     to: Bytes,
 }
 
-/// See the module.
+/// The recent renames, oldest first.
 #[derive(Default)]
 pub(crate) struct Renames(Mutex<VecDeque<Rename>>);
 
 impl Renames {
-    /// A file or directory got another path.
+    /// Records that a file or directory was renamed at time `at_ms`.
     pub fn add(&self, from: &Place, to: &Place, at_ms: u64) {
         let (Place::In(bucket, from), Place::In(_, to)) = (from, to) else { return };
         let mut renames = self.0.lock();
@@ -34,7 +36,7 @@ impl Renames {
         renames.push_back(Rename { at_ms, bucket: bucket.clone(), from: from.clone(), to: to.clone() });
     }
 
-    /// Where the file is now that was at `path` at `since_ms`.
+    /// Returns the current path of the file that was at `path` at time `since_ms`.
     pub fn follow(&self, bucket: &BucketAddress, mut path: Bytes, since_ms: u64) -> Bytes {
         let renames = self.0.lock();
         for rename in renames.iter().filter(|rename| rename.at_ms >= since_ms && rename.bucket == *bucket) {

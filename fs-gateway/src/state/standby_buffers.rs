@@ -14,10 +14,10 @@ use crate::ticket::Ticket;
 /// How long a standby waits for memory. It must be well below the time that the writing gateway waits for a standby.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Bytes, and where in their block they begin.
+/// An offset in a block, and the data at that offset.
 pub(crate) type Piece = (u64, Bytes);
 
-/// A block that is written: user, lease, and where in the file it begins.
+/// Identifies a block that is being written: user, lease and the block's offset in the file.
 type Name = (String, u64, u64);
 type Pieces = Arc<Mutex<Vec<(Piece, Reservation)>>>;
 
@@ -25,14 +25,14 @@ fn name(ticket: &Ticket) -> Name {
     (ticket.user.clone(), ticket.lease, ticket.start)
 }
 
-/// What this gateway holds as the standby of others.
+/// The standby buffers of all blocks.
 pub(crate) struct Holdings {
-    /// Apart from that of its own clients, whom others' writes must not keep waiting.
+    /// A separate memory budget, so that the writes of other gateways cannot block this gateway's own clients.
     memory: Memory,
     blocks: Mutex<HashMap<Name, Pieces>>,
 }
 
-/// What is held of one block, until this is dropped.
+/// The standby buffer of one block. Dropping it discards the data.
 pub(crate) struct Holding<'a> {
     of: &'a Holdings,
     name: Name,
@@ -45,14 +45,14 @@ impl Holdings {
         Self { memory, blocks: Mutex::default() }
     }
 
-    /// Begins to hold bytes of a block, in place of earlier ones: those are durable.
+    /// Creates the buffer for a block. It replaces any earlier buffer of the block, whose data is already durable.
     pub fn begin(&self, ticket: &Ticket) -> Holding<'_> {
         let holding = Holding { of: self, name: name(ticket), pieces: Pieces::default() };
         self.blocks.lock().insert(holding.name.clone(), holding.pieces.clone());
         holding
     }
 
-    /// Gives what is held of a block, in order, to whoever goes on with it.
+    /// Removes and returns a block's buffered chunks, in order, for pipeline recovery.
     pub fn take(&self, ticket: &Ticket) -> Vec<(Piece, Reservation)> {
         self.blocks.lock().remove(&name(ticket)).map(|pieces| std::mem::take(&mut *pieces.lock())).unwrap_or_default()
     }

@@ -1,7 +1,8 @@
-//! Gateways as the datanodes that clients are told of: which of them, in which order, in which racks.
+//! Selects and orders the gateways that are reported to clients as DataNodes, and tracks their racks.
 //!
-//! A scheduler that puts a task on a block's host should find the bytes on that host's disks. So a block is said to be at the gateways beside its real replicas; a
-//! gateway is beside a datanode where both are known by the same host.
+//! A scheduler that runs a task on a block's host expects the data to be on that host's disks. The gateway therefore
+//! reports the gateways that are colocated with the block's real replicas. A gateway and a datanode are colocated if
+//! they have the same host name.
 
 use std::collections::HashMap;
 use std::io;
@@ -15,15 +16,15 @@ use tokio::net::{TcpStream, lookup_host};
 
 use crate::hadoop::{DatanodeId, DatanodeInfo};
 
-/// LIMIT: gateways that are named for a block.
+/// LIMIT: maximum number of gateways that are reported as the locations of a block.
 const NAMED_MAX: usize = 3;
-/// How often the container manager is asked for racks.
+/// Interval at which host addresses are resolved and racks are fetched from the SCM.
 const REFRESH: Duration = Duration::from_secs(30);
 
-/// The two ends of a client's connection.
+/// The IP addresses of both ends of a client's connection.
 #[derive(Clone, Copy)]
 pub(crate) struct Ends {
-    /// This gateway as the client reached it.
+    /// The address at which the client reached this gateway.
     pub own: IpAddr,
     pub client: IpAddr,
 }
@@ -34,19 +35,19 @@ impl Ends {
     }
 }
 
-/// See the module.
+/// The known gateways, with their addresses and racks.
 pub(crate) struct Topology {
-    /// Where this gateway serves data,
+    /// This gateway's data transfer port.
     port: u16,
-    /// and the others.
+    /// The hosts and data transfer ports of the gateways in `fs.peer_gateways`.
     others: Vec<(String, u16)>,
-    /// By host.
+    /// The rack of each datanode host.
     racks: RwLock<HashMap<String, String>>,
     addresses: RwLock<HashMap<String, Vec<IpAddr>>>,
 }
 
 impl Topology {
-    /// `others`: `host:port` each; this gateway may be among them.
+    /// Creates the topology. Each entry of `others` is `host:port`, and may be this gateway.
     pub fn new(port: u16, others: &[String]) -> Self {
         let split = |other: &String| {
             let (host, port) = other.rsplit_once(':')?;
@@ -60,17 +61,17 @@ impl Topology {
         }
     }
 
-    /// Whether there is a choice.
+    /// Returns whether other gateways are configured.
     pub fn has_others(&self) -> bool {
         !self.others.is_empty()
     }
 
-    /// All gateways: those on the client's host first, then this one.
+    /// Returns all gateways: first the ones on the client's host, then this gateway, then the rest.
     pub fn all(&self, ends: Ends) -> Vec<DatanodeInfo> {
         self.choose(ends, usize::MAX, |_| false)
     }
 
-    /// Those at which to read a block, of which the hosts that `has_replica` says have the bytes.
+    /// Returns the gateways from which to read a block, preferring the hosts for which `has_replica` is true.
     pub fn near(&self, ends: Ends, has_replica: impl Fn(&str) -> bool) -> Vec<DatanodeInfo> {
         self.choose(ends, NAMED_MAX, has_replica)
     }
@@ -90,17 +91,18 @@ impl Topology {
         host.parse() == Ok(ip) || self.addresses.read().get(host).is_some_and(|known| known.contains(&ip))
     }
 
-    /// Finds the addresses of the others' hosts anew.
+    /// Resolves the host names of the other gateways again.
     async fn resolve(&self) {
         for (host, port) in &self.others {
             match lookup_host((host.as_str(), *port)).await {
                 Ok(found) => drop(self.addresses.write().insert(host.clone(), found.map(|it| it.ip()).collect())),
-                Err(error) => tracing::warn!(%error, host, "a host of fs.peer_gateways is not known"),
+                Err(error) => tracing::warn!(%error, host, "failed to resolve a host in fs.peer_gateways"),
             }
         }
     }
 
-    /// Its id is its address, so that all gateways call it the same.
+    /// Describes a gateway as a DataNode. The UUID is the gateway's address, so that all gateways report the same UUID
+    /// for it.
     fn describe(&self, host: &str, port: u16) -> DatanodeInfo {
         let id = DatanodeId {
             datanode_uuid: format!("{host}:{port}"),
@@ -114,9 +116,9 @@ impl Topology {
     }
 }
 
-/// Keeps addresses and racks up to date, until it is dropped.
+/// Refreshes addresses and racks periodically, until the future is dropped.
 pub(crate) async fn follow(topology: &Topology, client: &Client) {
-    // Soon at first: datanodes may start with this gateway.
+    // Refresh often at first, because the datanodes may be starting at the same time as this gateway.
     let mut pause = Duration::from_secs(1);
     loop {
         topology.resolve().await;
@@ -126,7 +128,7 @@ pub(crate) async fn follow(topology: &Topology, client: &Client) {
                 let placed = list.nodes.into_iter().filter(|node| !node.rack.is_empty());
                 *topology.racks.write() = placed.filter_map(|node| Some((node.address?.host, node.rack))).collect();
             }
-            Err(error) => tracing::debug!(%error, "racks stay as they were known"),
+            Err(error) => tracing::debug!(%error, "failed to fetch racks from the SCM; keeping the cached racks"),
         }
         tokio::time::sleep(pause).await;
         pause = REFRESH.min(2 * pause);

@@ -1,4 +1,4 @@
-//! Bytes of files, in both directions.
+//! The operations that transfer file data: `OPEN`, `CREATE`, `APPEND` and `GETFILECHECKSUM`.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -21,10 +21,11 @@ use super::{Asked, Reply};
 use crate::error::{Answer, Exception, Fault};
 use crate::state::STREAM;
 
-/// LIMIT: how long an upload may bring nothing. WebHDFS has no heartbeats, and a writer of Parquet is silent while it fills a row group.
+/// LIMIT: time for which an upload may send nothing. WebHDFS has no heartbeats, and a Parquet writer sends nothing
+/// while it fills a row group.
 const SILENCE: Duration = Duration::from_secs(20 * 60);
 
-/// The rest of a file on its way to a client.
+/// A response body that streams a file to the client.
 pub(crate) struct FileBody(Option<KeyReader>, Box<Flow>);
 
 impl Body for FileBody {
@@ -47,7 +48,7 @@ impl Body for FileBody {
 }
 
 impl Asked {
-    /// Begins to read a file, from `offset` on.
+    /// Opens the file for reading from `offset`.
     async fn reader(&self, offset: u64, length: Option<u64>) -> Answer<(FileStatus, Option<KeyReader>)> {
         let place = self.call.place(&self.path)?;
         let opened = self.call.fs.open(&self.call.ctx, &place, offset, length).await;
@@ -60,13 +61,14 @@ impl Asked {
         Ok((status, reader))
     }
 
-    /// Opens the transfer of the request's body.
+    /// Admits the request's body as a transfer, which reserves its memory.
     async fn upload_flow(&self) -> Answer<Flow> {
         let length = self.body.lock().size_hint().exact();
         Ok(self.call.gateway.memory.flow(STREAM.min(length.unwrap_or(STREAM))).await?)
     }
 
-    /// Where a client is to ask again, with `more` in the address.
+    /// Redirects the client to the request's URL with `suffix` appended. With `noredirect=true`, returns that URL as
+    /// JSON.
     fn sent_to(&self, more: &str) -> Answer<Reply> {
         let url = without_noredirect(&self.url);
         let to = format!("{url}{more}");
@@ -87,11 +89,11 @@ pub(super) async fn open(asked: Asked) -> Answer<Reply> {
     Ok(Reply::Bytes(FileBody(reader, Box::new(flow))))
 }
 
-/// The next bytes that a client brings.
+/// Returns the next chunk of a request body, or `None` at its end.
 async fn next(body: &mut axum::body::Body) -> Answer<Option<Bytes>> {
-    let silent = |_| Fault::new(Exception::Io, "the client says nothing in the middle of its bytes");
+    let silent = |_| Fault::new(Exception::Io, "timed out waiting for upload data from the client");
     while let Some(frame) = timeout(SILENCE, body.frame()).await.map_err(silent)? {
-        let frame = frame.map_err(|error| Fault::new(Exception::Io, format!("the bytes end too early: {error}")))?;
+        let frame = frame.map_err(|error| Fault::new(Exception::Io, format!("failed to read the upload: {error}")))?;
         if let Ok(bytes) = frame.into_data() {
             return Ok(Some(bytes));
         }
@@ -99,7 +101,8 @@ async fn next(body: &mut axum::body::Body) -> Answer<Option<Bytes>> {
     Ok(None)
 }
 
-/// The file is there from its first byte on, as clients expect it; what is missing where they give up half-way is theirs to know.
+/// Handles `CREATE`. The file is visible from the start of the upload, as clients expect, so an aborted upload leaves
+/// an incomplete file.
 pub(super) async fn create(asked: Asked) -> Answer<Reply> {
     let name = (asked.call.user.clone(), asked.path.clone());
     if !asked.parameters.flag("data")? {
@@ -109,14 +112,14 @@ pub(super) async fn create(asked: Asked) -> Answer<Reply> {
     let parameters = &asked.parameters;
     let flags = parameters.text("createflag").unwrap_or_default();
     let creation = Creation {
-        // Some clients say it in one way, some in the other.
+        // Some clients use the `overwrite` parameter, and others use `createflag`.
         overwrite: parameters.flag("overwrite")? || flags.to_ascii_uppercase().contains("OVERWRITE"),
         mode: parameters.mode("permission", 0o644)? & 0o777,
         block_size: parameters.block_size()?,
         only_last: !parameters.value("createparent")?.unwrap_or(true),
     };
     let place = asked.call.place_to("create", &asked.path).await?;
-    // ORDER: before the file that is there is gone.
+    // ORDER: reserve memory before an existing file is overwritten, because the reservation can fail.
     let flow = asked.upload_flow().await?;
     let writer = asked.call.fs.create(&asked.call.ctx, &place, creation).await;
     asked.call.gateway.announced.end(&name);
@@ -135,7 +138,7 @@ pub(super) async fn append(asked: Asked) -> Answer<Reply> {
     Ok(Reply::Empty)
 }
 
-/// Writes what the client brings, and closes the file.
+/// Writes the request body to the file and closes the file.
 async fn pour(mut writer: FileWriter, asked: Asked, mut flow: Flow) -> Answer<()> {
     if writer.may_wait() {
         // An upload that waits for datanodes holds no memory.
@@ -151,7 +154,8 @@ async fn pour(mut writer: FileWriter, asked: Asked, mut flow: Flow) -> Answer<()
     Ok(writer.close().await?)
 }
 
-/// As the clients of HDFS compute it of blocks: comparable with that of a copy there.
+/// Handles `GETFILECHECKSUM`. Uses the per-block algorithm of HDFS clients, so the result is comparable with the
+/// checksum of a copy in HDFS.
 pub(super) async fn file_checksum(asked: Asked) -> Answer<Reply> {
     let _memory = asked.call.gateway.memory.reserve(STREAM).await?;
     let (status, reader) = asked.reader(0, None).await?;

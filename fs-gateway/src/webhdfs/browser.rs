@@ -1,4 +1,5 @@
-//! Requests of web pages. A browser sends them from loopback for any site, so the user that they claim is not believed.
+//! Protects against cross-site requests. Any web page can make a browser send requests from loopback, so SIMPLE
+//! authentication is not allowed for such requests.
 
 use std::net::IpAddr;
 
@@ -7,27 +8,28 @@ use http::{HeaderMap, header};
 
 use crate::error::{Answer, Exception, Fault};
 
-/// Refuses a request that a page may have made.
+/// Rejects a request that may originate from a web page.
 pub(super) fn refuse_pages(headers: &HeaderMap) -> Answer<()> {
     let is_of_page = match headers.get("sec-fetch-site") {
         Some(site) => site != "none",
-        // A page whose own name leads here (DNS rebinding) reads with neither this header nor `Origin`.
+        // With DNS rebinding, a page's own host name resolves to the gateway, and its reads have neither this header
+        // nor `Origin`.
         None => is_browser(headers) && !has_fixed_host(headers),
     };
     if is_of_page || headers.contains_key(header::ORIGIN) {
-        let text = "a web page needs a delegation token; in a browser, type a URL with `localhost` or an IP address";
+        let text = "a web page needs a delegation token; in a browser, enter a URL with `localhost` or an IP address";
         return Err(Fault::new(Exception::AccessControl, text));
     }
     Ok(())
 }
 
-/// PowerShell calls itself Mozilla, too.
+/// Returns whether the user agent is a browser. PowerShell also identifies itself as Mozilla.
 fn is_browser(headers: &HeaderMap) -> bool {
     let agent = headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
     agent.starts_with("Mozilla/") && !agent.contains("PowerShell/")
 }
 
-/// Whether no name server has a say in where the host is.
+/// Returns whether the `Host` header is `localhost` or an IP address, which DNS cannot rebind.
 fn has_fixed_host(headers: &HeaderMap) -> bool {
     let authority = headers.get(header::HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
     let host = authority.as_ref().map_or("", Authority::host);

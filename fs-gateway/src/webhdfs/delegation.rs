@@ -1,4 +1,4 @@
-//! Who asks, and the operations on delegation tokens.
+//! Authentication of WebHDFS requests, and the operations on delegation tokens.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use crate::hadoop::{self, GetDelegationTokenRequest, TokenRequest};
 use crate::namenode::delegation;
 use crate::state::Gateway;
 
-/// Who asks where nobody says so, as HDFS has it.
+/// The user of a request that names no user, as in HDFS.
 const NOBODY: &str = "dr.who";
 
-/// Finds the user of a request. Beside a token, `user.name` has no say.
+/// Authenticates a request and returns its user. If the request has a delegation token, `user.name` is ignored.
 pub(super) async fn authenticate(
     gateway: &Gateway,
     peer: IpAddr,

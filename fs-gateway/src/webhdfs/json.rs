@@ -1,4 +1,4 @@
-//! What is told, as HDFS writes it in JSON.
+//! Converts Hadoop's messages to the JSON formats of WebHDFS.
 
 use serde_json::{Map, Value, json};
 
@@ -10,7 +10,7 @@ use crate::hadoop::{
 const DIRECTORY: u32 = 1;
 const HAS_ACL: u32 = 1;
 
-/// What Java calls `-1`: there is none.
+/// Converts to a Java `long`, so that `u64::MAX` becomes -1, which means "not set".
 fn signed(value: u64) -> i64 {
     value as i64
 }
@@ -137,7 +137,7 @@ fn located_block(block: &LocatedBlock) -> Value {
             "generationStamp": block.b.generation_stamp,
             "numBytes": block.b.num_bytes(),
         },
-        // Clients of WebHDFS never speak to a datanode: they need none.
+        // A placeholder. WebHDFS clients never use the data transfer protocol, so they need no block token.
         "blockToken": { "urlString": "AAAAAA" },
         "cachedLocations": [],
         "isCorrupt": block.corrupt,

@@ -1,7 +1,8 @@
-//! WebHDFS: the operations of a filesystem as HTTP requests, at `/webhdfs/v1/PATH?op=OPERATION`.
+//! The WebHDFS REST API, served at `/webhdfs/v1/PATH?op=OPERATION`.
 //!
-//! One server is name node, datanode and HttpFS in one. It gives bytes at once where they are asked for; where a client brings some it is sent to the same address with
-//! `data=true` first, as HttpFS has it, since it may keep them back until it knows where they go. What an operation does is what ClientProtocol's does (`namenode/`).
+//! One server acts as NameNode, DataNode and HttpFS. Reads return the data without a redirect. As in HttpFS, writes are
+//! first redirected to the same URL with `data=true`, because a client may withhold the body until it is redirected.
+//! The operations call the `ClientProtocol` handlers in `namenode/`.
 
 mod body;
 mod browser;
@@ -45,37 +46,37 @@ use crate::namenode::Call;
 use crate::state::Gateway;
 use crate::state::topology::Ends;
 
-/// Where paths begin.
+/// The prefix of all WebHDFS URL paths.
 const PREFIX: &str = "/webhdfs/v1";
-/// Types of content.
+/// Content types of responses.
 const JSON: &str = "application/json";
 const OCTETS: &str = "application/octet-stream";
-/// How long a connection may idle, or take to send a request's head.
+/// Time for which a connection may be idle, or may take to send a request's headers.
 const IDLE: Duration = Duration::from_secs(60);
-/// How long what is under way may take to end when the gateway stops.
+/// Time that a request in progress gets to finish when the gateway shuts down.
 const DRAIN: Duration = Duration::from_secs(10);
-/// Most bytes of a request's head, of one read of a body, and of the response bytes that hyper queues.
+/// Maximum size in bytes of a request's headers, of one read of a body, and of the response data that hyper queues.
 const BUFFER_MAX: usize = 256 << 10;
 
-/// One operation that is asked for.
+/// An authenticated WebHDFS request.
 pub(crate) struct Asked {
     pub call: Call,
     pub path: String,
     pub parameters: Parameters,
-    /// What was asked, for an answer that names it.
+    /// The request's full URL, from which redirects are built.
     pub url: String,
     /// The mutex only makes this type `Sync`, which `Body` is not. Operations borrow the request across awaits.
     pub body: Mutex<Body>,
 }
 
-/// What an operation answers.
+/// The result of a successful operation.
 pub(crate) enum Reply {
     Json(Value),
-    /// JSON that is written already, and counts for the memory.
+    /// Serialized JSON that already holds its memory reservation.
     Text(Bytes),
     Empty,
     Created,
-    /// Ask there.
+    /// A redirect to the given URL.
     Redirect(String),
     Bytes(FileBody),
 }
@@ -96,7 +97,7 @@ fn routes<S: Clone + Send + Sync + 'static>(operations: MethodRouter<S>) -> Rout
         .fallback(handle_unknown_path)
 }
 
-/// Serves one connection until the client or the gateway ends it.
+/// Serves one connection until the client closes it or the gateway shuts down.
 ///
 /// This function drives the connection itself, because `axum::serve` has no header timeout, buffer limit or
 /// per-connection task scope, which [`Pacing`] needs.
@@ -130,7 +131,7 @@ pub(crate) async fn serve(
     connection.as_mut().graceful_shutdown();
     match tokio::time::timeout(DRAIN, pacing.scope(connection)).await {
         Ok(ended) => ended.map_err(io::Error::other),
-        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "a request does not end in time")),
+        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "request timed out during shutdown")),
     }
 }
 
@@ -160,11 +161,11 @@ async fn handle_unknown_path(method: Method, uri: Uri) -> Response {
 }
 
 fn unknown_path(uri: &Uri) -> Fault {
-    Fault::new(Exception::FileNotFound, format!("{}: WebHDFS is at {PREFIX}/", uri.path()))
+    Fault::new(Exception::FileNotFound, format!("{} not found: WebHDFS paths begin with {PREFIX}/", uri.path()))
 }
 
 fn error_response(method: &Method, fault: &Fault) -> Response {
-    tracing::debug!(%method, message = fault.message, "a request of WebHDFS is refused");
+    tracing::debug!(%method, message = fault.message, "WebHDFS request failed");
     response(status(fault.exception), JSON, None, describe(fault).to_string().into())
 }
 
@@ -174,7 +175,7 @@ fn response(status: StatusCode, content_type: &'static str, location: Option<Str
         response = response.header(header::LOCATION, location);
     }
     response.body(body).unwrap_or_else(|_| {
-        // A path whose name is no header: there is no way to send the client on.
+        // The redirect URL is not a valid header value, so the client cannot be redirected.
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::BAD_REQUEST;
         response
@@ -217,7 +218,7 @@ async fn perform(gateway: Arc<Gateway>, ends: Ends, request: Request) -> Answer<
     known(Asked { call, path, parameters, url, body: Mutex::new(body) }).await
 }
 
-/// A method's name in [`operation::OPERATIONS`].
+/// Returns whether `method` is the HTTP method that [`operation::OPERATIONS`] calls `name`.
 fn is(method: &Method, name: &str) -> bool {
     method.as_str() == name
 }

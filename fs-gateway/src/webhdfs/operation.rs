@@ -1,4 +1,4 @@
-//! The operations, by method and name.
+//! The table of WebHDFS operations, and the handlers that translate them to `ClientProtocol` calls.
 
 use base64::Engine;
 use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD};
@@ -10,7 +10,7 @@ use ozone_client::fs::acl;
 use ozone_client::memory::Reservation;
 use serde_json::json;
 
-use super::{Asked, Reply, body, delegation, is, json as told, trash};
+use super::{Asked, Reply, body, delegation, is, json as to_json, trash};
 use crate::error::{Answer, Exception, Fault};
 use crate::hadoop::*;
 use crate::namenode::{admin, attributes, change, look, snapshot};
@@ -19,8 +19,8 @@ type Handler = fn(Asked) -> BoxFuture<'static, Answer<Reply>>;
 
 macro_rules! operations {
     ($($method:literal $name:literal $handler:path;)*) => {
-        /// Method, name and what does it.
-        pub(crate) const OPERATIONS: &[(&str, &str, Handler)] = &[$(($method, $name, |asked| $handler(asked).boxed())),*];
+        /// The HTTP method, name and handler of each supported operation.
+        pub(crate) const OPERATIONS: &[(&str, &str, Handler)] = &[$(($method, $name, |req| $handler(req).boxed())),*];
     };
 }
 
@@ -87,7 +87,8 @@ pub(super) fn find(method: &Method, name: &str) -> Option<Handler> {
     OPERATIONS.iter().find(|(by, known, _)| is(method, by) && *known == name).map(|(.., handler)| *handler)
 }
 
-/// Operations of HDFS that are not served. Hadoop's client falls back from GETSNAPSHOTDIFFLISTING to GETSNAPSHOTDIFF where it is unsupported, but not where it is unknown.
+/// The HDFS operations that the gateway does not support. They need a different error than unknown operations: Hadoop's
+/// client falls back from `GETSNAPSHOTDIFFLISTING` to `GETSNAPSHOTDIFF` only if the former is unsupported.
 const UNSUPPORTED: &[&str] = &[
     "CREATESYMLINK",
     "DISABLEECPOLICY",
@@ -100,14 +101,14 @@ const UNSUPPORTED: &[&str] = &[
     "UNSETECPOLICY",
 ];
 
-/// Why [`find`] has nothing.
+/// Returns the error for an operation that [`find`] does not find.
 pub(super) fn refusal(method: &Method, name: &str) -> Fault {
     if UNSUPPORTED.contains(&name) {
         return Fault::new(Exception::Unsupported, format!("{name} is not supported"));
     }
     let text = match OPERATIONS.iter().find(|(_, known, _)| *known == name) {
-        Some((by, ..)) => format!("operation {name} is asked for by {by}, and not by {method}"),
-        None => format!("No operation {name} is known"),
+        Some((by, ..)) => format!("operation {name} requires HTTP method {by}, not {method}"),
+        None => format!("unknown operation {name}"),
     };
     Fault::new(Exception::IllegalArgument, format!("Invalid value for webhdfs parameter \"op\": {text}"))
 }
@@ -128,16 +129,16 @@ fn truth(answer: Bool) -> Reply {
 
 async fn file_status(asked: Asked) -> Answer<Reply> {
     let status = look::file_info(&asked.call, asked.src()).await?.fs.ok_or_else(|| Fault::missing(&asked.path))?;
-    Ok(Reply::Json(json!({ "FileStatus": told::status(&status) })))
+    Ok(Reply::Json(json!({ "FileStatus": to_json::status(&status) })))
 }
 
-/// A page behind a name.
+/// Returns the page of a directory listing that follows the name `start_after`.
 async fn page(asked: &Asked, start_after: Bytes) -> Answer<DirectoryListing> {
     let request = GetListingRequest { src: asked.path.clone(), start_after, need_location: false };
     look::listing(&asked.call, request).await?.dir_list.ok_or_else(|| Fault::missing(&asked.path))
 }
 
-/// Text with the room that it takes, until it is sent.
+/// A serialized response, with the memory reservations that it holds until it is sent.
 struct Held {
     text: Vec<u8>,
     memory: Vec<Reservation>,
@@ -150,23 +151,24 @@ impl AsRef<[u8]> for Held {
 }
 
 async fn list_status(asked: Asked) -> Answer<Reply> {
-    // LIMIT: a directory is answered whole, as HDFS does, up to a quarter of the memory; LISTSTATUS_BATCH gives it in pages.
+    // LIMIT: as in HDFS, one response lists the whole directory, but it may use at most a quarter of `fs.memory_max`.
+    // `LISTSTATUS_BATCH` returns larger directories in pages.
     let most = asked.call.gateway.config.memory_max.get() / 4;
     let first = page(&asked, Bytes::new()).await?;
     if first.remaining_entries == 0 {
-        return Ok(Reply::Json(told::statuses(&first.partial_listing)));
+        return Ok(Reply::Json(to_json::statuses(&first.partial_listing)));
     }
     let mut listing = first;
     let mut text = Held { text: br#"{"FileStatuses":{"FileStatus":["#.to_vec(), memory: Vec::new() };
     let mut reserved = 0;
     loop {
         for status in &listing.partial_listing {
-            text.text.extend_from_slice(told::status(status).to_string().as_bytes());
+            text.text.extend_from_slice(to_json::status(status).to_string().as_bytes());
             text.text.push(b',');
         }
         let length = text.text.len() as u64;
         if length > most {
-            let text = format!("{}: too many entries for one answer; LISTSTATUS_BATCH gives them in pages", asked.path);
+            let text = format!("{}: too many entries for one response; use LISTSTATUS_BATCH", asked.path);
             return Err(Fault::new(Exception::Io, text));
         }
         text.memory.push(asked.call.gateway.memory.reserve(length - reserved).await?);
@@ -185,16 +187,16 @@ async fn list_status(asked: Asked) -> Answer<Reply> {
 async fn list_status_batch(asked: Asked) -> Answer<Reply> {
     let after = asked.parameters.text("startafter").unwrap_or_default().to_owned();
     let DirectoryListing { partial_listing, remaining_entries } = page(&asked, after.into()).await?;
-    let partial = told::statuses(&partial_listing);
+    let partial = to_json::statuses(&partial_listing);
     Ok(Reply::Json(json!({ "DirectoryListing": { "partialListing": partial, "remainingEntries": remaining_entries } })))
 }
 
 async fn content_summary(asked: Asked) -> Answer<Reply> {
-    Ok(Reply::Json(told::content_summary(&look::content_summary(&asked.call, asked.src()).await?.summary)))
+    Ok(Reply::Json(to_json::content_summary(&look::content_summary(&asked.call, asked.src()).await?.summary)))
 }
 
 async fn quota_usage(asked: Asked) -> Answer<Reply> {
-    Ok(Reply::Json(told::quota_usage(&look::quota_usage(&asked.call, asked.src()).await?.usage)))
+    Ok(Reply::Json(to_json::quota_usage(&look::quota_usage(&asked.call, asked.src()).await?.usage)))
 }
 
 async fn home_directory(asked: Asked) -> Answer<Reply> {
@@ -212,15 +214,15 @@ async fn find_blocks(asked: &Asked) -> Answer<LocatedBlocks> {
 }
 
 async fn located_blocks(asked: Asked) -> Answer<Reply> {
-    Ok(Reply::Json(told::located_blocks(&find_blocks(&asked).await?)))
+    Ok(Reply::Json(to_json::located_blocks(&find_blocks(&asked).await?)))
 }
 
 async fn block_locations(asked: Asked) -> Answer<Reply> {
-    Ok(Reply::Json(told::block_locations(&find_blocks(&asked).await?)))
+    Ok(Reply::Json(to_json::block_locations(&find_blocks(&asked).await?)))
 }
 
 async fn server_defaults(asked: Asked) -> Answer<Reply> {
-    Ok(Reply::Json(told::server_defaults(&admin::server_defaults(&asked.call, Void {}).await?.server_defaults)))
+    Ok(Reply::Json(to_json::server_defaults(&admin::server_defaults(&asked.call, Void {}).await?.server_defaults)))
 }
 
 async fn fs_status(asked: Asked) -> Answer<Reply> {
@@ -252,7 +254,7 @@ async fn acl_status(asked: Asked) -> Answer<Reply> {
     } })))
 }
 
-/// The entries of `aclspec`, as ClientProtocol has them.
+/// Builds a `ClientProtocol` request from the `aclspec` parameter.
 fn acl_request(asked: &Asked) -> Answer<AclRequest> {
     let entries = acl::parse(asked.parameters.needed("aclspec")?)?;
     Ok(AclRequest { src: asked.path.clone(), acl_spec: entries.into_iter().map(attributes::for_clients).collect() })
@@ -282,7 +284,7 @@ async fn remove_acl(asked: Asked) -> Answer<Reply> {
     attributes::remove_acl(&asked.call, no_entries(&asked)).await.map(done)
 }
 
-/// An attribute by its whole name.
+/// Builds an extended attribute from its full name, such as `user.color`.
 fn extended(name: &str, value: Option<Bytes>) -> Answer<XAttr> {
     let namespaces = attributes::NAMESPACES;
     let split = name.split_once('.').and_then(|(namespace, rest)| {
@@ -297,7 +299,7 @@ fn extended(name: &str, value: Option<Bytes>) -> Answer<XAttr> {
     Ok(XAttr { namespace, name, value })
 }
 
-/// A value as text, as Base64 behind `0s`, or as digits behind `0x` (Hadoop's `XAttrCodec`).
+/// Encodes an attribute value like Hadoop's `XAttrCodec`: as quoted text, as Base64 after `0s`, or as hex after `0x`.
 fn encode(value: &[u8], encoding: &str) -> String {
     match encoding.to_ascii_lowercase().as_str() {
         "text" => format!("\"{}\"", String::from_utf8_lossy(value)),
@@ -317,7 +319,9 @@ fn decode(value: &str) -> Answer<Bytes> {
         }
         _ => Ok(value.as_bytes().to_vec()),
     };
-    bytes.map(Into::into).map_err(|error| Fault::new(Exception::IllegalArgument, format!("`{value}`: {error}")))
+    bytes
+        .map(Into::into)
+        .map_err(|error| Fault::new(Exception::IllegalArgument, format!("invalid XAttr value `{value}`: {error}")))
 }
 
 async fn get_extended(asked: Asked) -> Answer<Reply> {
@@ -332,7 +336,7 @@ async fn get_extended(asked: Asked) -> Answer<Reply> {
 async fn list_extended(asked: Asked) -> Answer<Reply> {
     let found = attributes::list_extended(&asked.call, asked.src()).await?;
     let names = found.x_attrs.iter().map(attributes::whole_name).collect::<Answer<Vec<_>>>()?;
-    // A list, written as text: so HDFS has it.
+    // As in HDFS, the value is a string that contains a JSON array.
     Ok(Reply::Json(json!({ "XAttrNames": json!(names).to_string() })))
 }
 
@@ -353,13 +357,13 @@ async fn remove_extended(asked: Asked) -> Answer<Reply> {
 
 async fn storage_policies(asked: Asked) -> Answer<Reply> {
     let found = admin::storage_policies(&asked.call, Void {}).await?;
-    let policies: Vec<_> = found.policies.iter().map(told::storage_policy).collect();
+    let policies: Vec<_> = found.policies.iter().map(to_json::storage_policy).collect();
     Ok(Reply::Json(json!({ "BlockStoragePolicies": { "BlockStoragePolicy": policies } })))
 }
 
 async fn storage_policy(asked: Asked) -> Answer<Reply> {
     let found = look::storage_policy(&asked.call, asked.src()).await?;
-    Ok(Reply::Json(json!({ "BlockStoragePolicy": told::storage_policy(&found.storage_policy) })))
+    Ok(Reply::Json(json!({ "BlockStoragePolicy": to_json::storage_policy(&found.storage_policy) })))
 }
 
 async fn set_storage_policy(asked: Asked) -> Answer<Reply> {
@@ -373,7 +377,7 @@ async fn unset_storage_policy(asked: Asked) -> Answer<Reply> {
     change::unset_storage_policy(&asked.call, asked.src()).await.map(done)
 }
 
-/// Erasure coding is the bucket's and needs nothing of a client, so there are none.
+/// Returns an empty list, because erasure coding is a bucket property that needs no client support.
 async fn coding_policies(_: Asked) -> Answer<Reply> {
     Ok(Reply::Json(json!({ "ErasureCodingPolicies": { "ErasureCodingPolicyInfo": [] } })))
 }
@@ -491,7 +495,7 @@ async fn snapshot_diff(asked: Asked) -> Answer<Reply> {
         from_snapshot: asked.parameters.needed("oldsnapshotname")?.to_owned(),
         to_snapshot: asked.parameters.text("snapshotname").unwrap_or_default().to_owned(),
     };
-    Ok(Reply::Json(told::snapshot_diff(&snapshot::difference(&asked.call, request).await?.diff_report)))
+    Ok(Reply::Json(to_json::snapshot_diff(&snapshot::difference(&asked.call, request).await?.diff_report)))
 }
 
 async fn snapshot_list(asked: Asked) -> Answer<Reply> {
@@ -500,7 +504,7 @@ async fn snapshot_list(asked: Asked) -> Answer<Reply> {
     let entry = |status: &SnapshotStatus| {
         json!({
             "deletionStatus": "ACTIVE",
-            "dirStatus": told::status(&status.dir_status),
+            "dirStatus": to_json::status(&status.dir_status),
             "fullPath": format!("{parent}/.snapshot/{}", String::from_utf8_lossy(&status.dir_status.path)),
             "snapshotID": status.snapshot_id,
         })
@@ -512,7 +516,7 @@ async fn snapshottable(asked: Asked) -> Answer<Reply> {
     let list = snapshot::directories(&asked.call, Void {}).await?.list.unwrap_or_default();
     let entry = |directory: &SnapshottableDirectory| {
         json!({
-            "dirStatus": told::status(&directory.dir_status),
+            "dirStatus": to_json::status(&directory.dir_status),
             "parentFullPath": String::from_utf8_lossy(&directory.parent_fullpath),
             "snapshotNumber": directory.snapshot_number,
             "snapshotQuota": directory.snapshot_quota,

@@ -1,4 +1,4 @@
-//! What stands in a request's address.
+//! Parses the path and query parameters of a WebHDFS URL.
 
 use std::str::FromStr;
 
@@ -7,15 +7,15 @@ use percent_encoding::percent_decode_str;
 use crate::error::{Answer, Exception, Fault};
 use crate::state::BLOCK_UNIT;
 
-/// Names and values behind the `?`.
+/// The decoded query parameters of a request. Names are in lowercase.
 pub(crate) struct Parameters(Vec<(String, String)>);
 
 fn decode(text: &str) -> Answer<String> {
     let decoded = percent_decode_str(text).decode_utf8();
-    decoded.map(Into::into).map_err(|_| Fault::new(Exception::IllegalArgument, format!("`{text}` is no UTF-8")))
+    decoded.map(Into::into).map_err(|_| Fault::new(Exception::IllegalArgument, format!("`{text}` is not valid UTF-8")))
 }
 
-/// The path of a file: as addresses are read, `.` and `..` are steps in it.
+/// Decodes the file path of a URL, and resolves its `.` and `..` segments.
 pub(super) fn path(raw: &str) -> Answer<String> {
     let mut parts: Vec<String> = Vec::new();
     for part in raw.split('/').filter(|part| !part.is_empty()) {
@@ -28,7 +28,7 @@ pub(super) fn path(raw: &str) -> Answer<String> {
     Ok(format!("/{}", parts.join("/")))
 }
 
-/// An address that gives or takes bytes, from one that only asks where to go.
+/// Returns `url` with `noredirect=true` turned off, so that a request to the result transfers the data.
 pub(super) fn without_noredirect(url: &str) -> String {
     let Some((path, query)) = url.split_once('?') else { return url.to_owned() };
     let pairs: Vec<&str> = query
@@ -47,12 +47,12 @@ impl Parameters {
         Ok(Self(query.split('&').filter(|pair| !pair.is_empty()).map(pair).collect::<Answer<_>>()?))
     }
 
-    /// The value of one.
+    /// Returns the first value of a parameter.
     pub fn text(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
-    /// The values of one that can be there several times.
+    /// Returns all values of a repeatable parameter.
     pub fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.0.iter().filter(move |(known, _)| known == name).map(|(_, value)| value.as_str())
     }
@@ -61,35 +61,37 @@ impl Parameters {
         Fault::new(Exception::IllegalArgument, format!("Invalid value for webhdfs parameter \"{name}\": {value}"))
     }
 
-    /// One that has to be there.
+    /// Returns the value of a parameter that must be present and not empty.
     pub fn needed(&self, name: &str) -> Answer<&str> {
-        self.text(name).filter(|value| !value.is_empty()).ok_or_else(|| Self::wrong(name, "it is missing"))
+        self.text(name).filter(|value| !value.is_empty()).ok_or_else(|| Self::wrong(name, "a value is required"))
     }
 
-    /// A number, or `true` or `false` in any case (Python's clients send `True`); `None` where it is absent or empty.
+    /// Parses a number or a case-insensitive boolean (Python clients send `True`). Returns `None` if the parameter is
+    /// absent or empty.
     pub fn value<T: FromStr>(&self, name: &str) -> Answer<Option<T>> {
         let Some(value) = self.text(name).filter(|value| !value.is_empty()) else { return Ok(None) };
         value.to_ascii_lowercase().parse().map(Some).map_err(|_| Self::wrong(name, value))
     }
 
-    /// `true` or not.
+    /// Parses a boolean parameter that defaults to `false`.
     pub fn flag(&self, name: &str) -> Answer<bool> {
         Ok(self.value(name)?.unwrap_or(false))
     }
 
-    /// Whether a list with commas has an option, in any case.
+    /// Returns whether a comma-separated parameter contains `option`, ignoring case.
     pub fn has_option(&self, name: &str, option: &str) -> bool {
         self.text(name).unwrap_or_default().split(',').any(|given| given.trim().eq_ignore_ascii_case(option))
     }
 
-    /// Bytes of a new file's blocks; 0 = as usual. Clients of HDFS can append only where it is a multiple of [`BLOCK_UNIT`] and fits Java's `long`.
+    /// Returns the block size of a new file in bytes, or 0 for the default. The size must be a multiple of
+    /// [`BLOCK_SIZE_ALIGNMENT`] and fit in a Java `long`, or HDFS clients could not append to the file.
     pub fn block_size(&self) -> Answer<u64> {
         let size = self.value::<i64>("blocksize")?.unwrap_or(0);
         let fit = u64::try_from(size).ok().filter(|size| size.is_multiple_of(BLOCK_UNIT));
-        fit.ok_or_else(|| Self::wrong("blocksize", &format!("{size} is no positive multiple of {BLOCK_UNIT}")))
+        fit.ok_or_else(|| Self::wrong("blocksize", &format!("{size} is not a positive multiple of {BLOCK_UNIT}")))
     }
 
-    /// `fsaction`, such as `r-x`, as three permission bits.
+    /// Parses `fsaction`, such as `r-x`, into three permission bits.
     pub fn action(&self) -> Answer<u32> {
         const ACTIONS: [&str; 8] = ["---", "--x", "-w-", "-wx", "r--", "r-x", "rw-", "rwx"];
         let value = self.needed("fsaction")?;
@@ -97,7 +99,7 @@ impl Parameters {
         bits.map(|bits| bits as u32).ok_or_else(|| Self::wrong("fsaction", value))
     }
 
-    /// Permission bits, in octal digits.
+    /// Parses octal permission bits. Returns `default` if the parameter is absent or empty.
     pub fn mode(&self, name: &str, usual: u32) -> Answer<u32> {
         let Some(value) = self.text(name).filter(|value| !value.is_empty()) else { return Ok(usual) };
         u32::from_str_radix(value, 8).ok().filter(|mode| *mode <= 0o1777).ok_or_else(|| Self::wrong(name, value))

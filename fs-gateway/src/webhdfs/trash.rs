@@ -1,5 +1,7 @@
-//! Where clients move what they delete. No rename leaves a bucket, so each has its own trash: `/user/USER/.Trash` in the one that `/` is, as in HDFS, and `.Trash/USER` in
-//! the others, as with `ofs://`.
+//! Trash roots, the directories to which clients move deleted files.
+//!
+//! A rename cannot cross buckets, so each bucket has its own trash. In the bucket at `/` it is `/user/USER/.Trash`, as
+//! in HDFS. In other buckets it is `.Trash/USER`, as with `ofs://`.
 
 use std::future::ready;
 
@@ -14,15 +16,15 @@ use super::{Asked, Reply};
 use crate::error::{Answer, Exception, Fault};
 use crate::namenode::Call;
 
-/// LIMIT: trash roots of an answer, which has no pages.
+/// LIMIT: maximum number of trash roots in a response, which cannot be paginated.
 const ROOTS_MAX: usize = 10_000;
 
-/// The directory that has the volumes, where `/` is `top`.
+/// Returns the path of the directory that contains the volumes, if `/` resolves to `fs_root`.
 fn volumes(top: &Place) -> &'static str {
     if *top == Place::Top { "" } else { ALL_VOLUMES }
 }
 
-/// A user's trash for what is at `place`.
+/// Returns the user's trash root for a file at `location`.
 fn root_for(top: &Place, place: &Place, user: &str) -> String {
     let user = trash_home(user);
     match place {
@@ -39,7 +41,7 @@ pub(super) async fn root(asked: Asked) -> Answer<Reply> {
     Ok(Reply::Json(json!({ "Path": path })))
 }
 
-/// Those that exist and that the caller may see, in all buckets.
+/// Handles `GETTRASHROOTS`: lists the existing trash roots that the caller may see, in all buckets.
 pub(super) async fn roots(asked: Asked) -> Answer<Reply> {
     let (call, of_all) = (&asked.call, asked.parameters.flag("allusers")?);
     let top = call.place("/")?;
@@ -61,7 +63,7 @@ pub(super) async fn roots(asked: Asked) -> Answer<Reply> {
     Ok(Reply::Json(json!({ "Paths": found })))
 }
 
-/// Adds those of one bucket: all users', or the caller's.
+/// Adds the trash roots of one bucket to `found`, either of all users or only of the caller.
 async fn add_roots_of(call: &Call, top: &Place, bucket: &Place, of_all: bool, found: &mut Vec<Value>) -> Answer<()> {
     let homes = bucket.join(if bucket == top { "user" } else { ".Trash" }.as_bytes())?;
     let mut users = if of_all { directories(call, &homes) } else { stream::iter([Ok(call.user.to_string())]).boxed() };
@@ -77,7 +79,7 @@ async fn add_roots_of(call: &Call, top: &Place, bucket: &Place, of_all: bool, fo
     Ok(())
 }
 
-/// Refuses one too many: an answer that was cut would pass for the whole.
+/// Adds a trash root to `found`. Fails at the limit, because a client would take a truncated list for a complete one.
 fn add(found: &mut Vec<Value>, root: Value) -> Answer<()> {
     if found.len() >= ROOTS_MAX {
         let text = format!("more than {ROOTS_MAX} trash roots: list `/user` and each bucket's `.Trash` instead");
@@ -87,7 +89,8 @@ fn add(found: &mut Vec<Value>, root: Value) -> Answer<()> {
     Ok(())
 }
 
-/// The names of the directories in one; none where it is out of reach from the start.
+/// Streams the names of a directory's subdirectories. The stream is empty if the directory is inaccessible from the
+/// start.
 fn directories<'a>(call: &'a Call, place: &'a Place) -> BoxStream<'a, Result<String, Error>> {
     let entries = call.fs.entries(move || call.ctx.clone(), place);
     let names = entries.enumerate().filter_map(|(index, entry)| {
@@ -100,7 +103,7 @@ fn directories<'a>(call: &'a Call, place: &'a Place) -> BoxStream<'a, Result<Str
     names.boxed()
 }
 
-/// Whether there is no directory at a path, or none for this user.
+/// Returns whether `error` means that the directory does not exist or that the user may not access it.
 fn is_out_of_reach(error: &Error) -> bool {
     use ErrorCode::{LinkLoop, NotADirectory, NotSupported, PermissionDenied};
     Exception::of(error.code) == Exception::FileNotFound
