@@ -1,4 +1,4 @@
-//! What happens to keys, kept for those who want to be told of it ([`crate::background::notify`]).
+//! The queue of key events for bucket notifications. [`crate::background::notify`] delivers the events.
 
 use std::ops::Bound;
 
@@ -14,11 +14,12 @@ use crate::tables::bucket::{self, BucketRow};
 use crate::tables::event::{self, EventRow, What};
 use crate::tables::{encode, setting};
 
-/// LIMIT: events of a bucket that wait, some 150 bytes each. Of what happens while so many do nobody is told: those that wait stay in order and without a gap.
+/// LIMIT: maximum number of queued events per bucket, at about 150 bytes each. While the queue is full, new events are
+/// dropped, so that the queued events stay in order and have no gaps.
 const WAITING_MAX: u64 = if cfg!(test) { 5 } else { 1_000_000 };
 
 impl Tx<'_> {
-    /// Takes down what happened, where a bucket has somebody told.
+    /// Appends an event to the bucket's queue, or drops the event if the queue is full.
     fn tell(&mut self, bucket: &BucketRow, what: What, key: &KeyName, event: EventRow) -> Result<(), Stop> {
         let id = BucketId(bucket.id);
         let usage = self.usage(id, DirectoryId::ROOT)?;
@@ -29,7 +30,7 @@ impl Tx<'_> {
         usage.events += 1;
         let (what, time_ms, user) = (what as u32, self.stamp.now_ms, self.by.user.clone());
         let row = EventRow { what, key: key.to_shared(), time_ms, user, ..event };
-        // A command changes at most 1,000 keys.
+        // The event counter cannot overflow, because a command changes at most 1,000 keys.
         let row_key = event::key(id, self.stamp.sequence, self.events);
         self.batch.put(event::TABLE, row_key, encode(&row));
         self.events += 1;
@@ -37,7 +38,7 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// A key was made.
+    /// Queues an event for a created key, if the bucket has notification rules.
     pub fn tell_made(
         &mut self,
         bucket: &BucketRow,
@@ -55,7 +56,7 @@ impl Tx<'_> {
         self.tell(bucket, what, key, event)
     }
 
-    /// A key or version was deleted.
+    /// Queues an event for a deleted key or version, if the bucket has notification rules.
     pub fn tell_deleted(
         &mut self,
         bucket: &BucketRow,
@@ -76,9 +77,10 @@ impl Tx<'_> {
     }
 }
 
-/// Those up to a row were told, or nobody wants to hear of them any more.
+/// Removes a bucket's events up to and including the row key `through`. These events were delivered or are no longer
+/// needed.
 pub(super) fn told(tx: &mut Tx<'_>, id: BucketId, through: Bytes) -> Result<Op, Stop> {
-    // A bucket takes its events with it.
+    // Deleting a bucket also deletes its events.
     if bucket::by_id(tx.view, id)?.is_none() {
         return Ok(empty());
     }
@@ -96,7 +98,7 @@ pub(super) fn told(tx: &mut Tx<'_>, id: BucketId, through: Bytes) -> Result<Op, 
     Ok(empty())
 }
 
-/// Whether anybody wants to be told, by the setting as it is to be.
+/// Returns whether a new notification setting contains any rules.
 pub(super) fn wants(document: Option<&Bytes>) -> Result<bool, Stop> {
     let Some(document) = document else { return Ok(false) };
     let notification: om::Notification = crate::tables::decode(setting::TABLE, document.clone())?;
@@ -115,7 +117,7 @@ mod tests {
     use crate::core::test_support::{World, address, bucket, delete, put};
     use crate::core::{find_bucket, invariants};
 
-    /// Keys of the rows that wait.
+    /// Checks the invariants and returns the row keys of all queued events.
     fn waiting(world: &World) -> Vec<Bytes> {
         let view = View::new(&world.store, &world.overlay);
         assert_eq!(invariants::check(&view).unwrap(), Vec::<String>::new());
@@ -142,7 +144,7 @@ mod tests {
             }
             let rows = waiting(&world);
             assert_eq!(rows.len(), most);
-            assert!(rows.is_sorted() && rows.starts_with(&before), "those that waited still do");
+            assert!(rows.is_sorted() && rows.starts_with(&before), "undelivered events must stay queued");
             world.run(Command::EventsTold { bucket: id, through: rows[told - 1].clone() }).unwrap();
             before = waiting(&world);
             assert_eq!(before, rows[told..]);

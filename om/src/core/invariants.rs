@@ -1,17 +1,23 @@
-//! Facts that hold after every command, as plain functions over the rows. Tests, simulation and fsck call the same.
+//! Checks of the invariants that hold after every command. Tests, the simulator and fsck all use these functions.
 //!
-//! - *one owner*: a block is referred to by at most one of: a slice of a key or part row, a row of `deleted`, an unused id of a live grant;
-//! - *granted once*: what is used in a live grant is referred to or freed, and no two live grants have a block in common;
-//! - *usage*: counters of buckets and directories equal a recount, and only a directory that is there has quotas beside them;
-//! - *history*: every row that was there once is shown by a snapshot, or waits to be freed;
-//! - *snapshots*: a directory that has some may have them and is reached, and their moments are the bucket's;
-//! - *versions*: a key that is not there has a delete marker as its latest version, if it has any;
-//! - *tree*: every directory is reached from its bucket's own, or waits to be freed, and no implicit one is empty;
-//! - *no orphans*: part rows belong to an upload under way, a completed key or a queued delete; inline values to a key;
-//! - *names*: a bucket's id and name find each other, its shard is one of the map's, and its volume exists and counts it;
-//! - *settings*: each is a bucket's that says that it has some;
-//! - *tokens*: each delegation token is counted, and listed once by its expiry;
-//! - *identities*: users and groups know of each other, and a policy counts those that have it.
+//! - *Single owner*: a block has at most one reference, which is a slice of a key or part row, a row of `deleted`, or
+//!   an unused ID of a live grant.
+//! - *Granted once*: every used block of a live grant is referenced or freed, and no two live grants share a block.
+//! - *Usage*: the usage counters of buckets and directories match a recount. Only the usage row of an existing
+//!   directory has quotas.
+//! - *History*: every row of `past` is visible in a snapshot or is waiting to be freed.
+//! - *Snapshots*: a directory that has snapshots is snapshottable and reachable, and its bucket records their sequence
+//!   numbers.
+//! - *Versions*: if a key has versions but no current row, its latest version is a delete marker.
+//! - *Tree*: every directory is reachable from the bucket's root or is waiting to be freed. No implicit directory is
+//!   empty.
+//! - *No orphans*: every part row belongs to an upload in progress, a completed key or a queued delete. Every inline
+//!   value belongs to a key.
+//! - *Names*: a bucket's ID and name map to each other, its shard is in the shard map, and its volume exists and counts
+//!   the bucket.
+//! - *Settings*: every setting belongs to a bucket whose row is marked as having settings.
+//! - *Tokens*: every delegation token is counted and appears exactly once in the expiry index.
+//! - *Identities*: both the user and the group record a membership, and every policy counts its attachments.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -42,10 +48,12 @@ use crate::tables::version::{self, VersionRow};
 use crate::tables::volume::{self, VolumeRow, VolumeUsageRow};
 use crate::tables::{corrupt, decode, split_u64, value};
 
-/// Checks all of them; the answer lists what does not hold. Reads everything: for tests and offline checks.
+/// Checks all invariants and returns a description of each violation.
+///
+/// This reads the whole namespace, so use it only in tests and offline checks.
 ///
 /// # Errors
-/// A row that cannot be read or decoded.
+/// Fails if a row cannot be read or decoded.
 pub fn check(view: &dyn Read) -> Result<Vec<String>> {
     let mut check = Check::default();
     check.grants(view)?;
@@ -61,21 +69,22 @@ pub fn check(view: &dyn Read) -> Result<Vec<String>> {
     Ok(check.broken)
 }
 
+/// The state that the checks collect while they scan the tables.
 #[derive(Default)]
 struct Check {
     broken: Vec<String>,
-    /// Who refers to a block.
+    /// For each block, a description of the row that references it.
     owners: BTreeMap<u64, String>,
     used: BTreeSet<u64>,
     usage: BTreeMap<(u64, u64), UsageRow>,
-    /// Of buckets whose names are paths: directory → the one that it is in.
+    /// The parent of each directory in the FSO buckets, by bucket ID and directory ID.
     parents: BTreeMap<(u64, u64), u64>,
     implicit: BTreeSet<(u64, u64)>,
-    /// Directories that nothing leads to any more.
+    /// Deleted directories that are unreachable but not yet freed.
     detached: BTreeSet<(u64, u64)>,
-    /// Uploads that own part rows, by bucket and id.
+    /// Uploads that own part rows, by bucket ID and upload ID.
     uploads: BTreeSet<(u64, Bytes)>,
-    /// Those under way, and how their parts are kept, where not as their bucket says.
+    /// Uploads in progress, each with its replication if that differs from the bucket's.
     open_uploads: BTreeMap<(u64, Bytes), Option<Replication>>,
     values: BTreeSet<[u8; 16]>,
 }
@@ -87,7 +96,7 @@ fn rows(view: &dyn Read, table: Table) -> Result<Vec<(Bytes, Bytes)>> {
 impl Check {
     fn own(&mut self, block: u64, owner: String) {
         if let Some(before) = self.owners.get(&block) {
-            self.broken.push(format!("block {block:#x} is referred to by {before} and by {owner}"));
+            self.broken.push(format!("block {block:#x} is referenced by both {before} and {owner}"));
         } else {
             self.owners.insert(block, owner);
         }
@@ -118,23 +127,23 @@ impl Check {
         for (row_key, _) in rows(view, grant::USED)? {
             let (id, _) = grant::split_used(&row_key)?;
             if grant::get(view, id)?.is_none() {
-                self.broken.push(format!("bits of grant {id}, which is not there"));
+                self.broken.push(format!("used-block bitmap exists for missing grant {id}"));
             }
         }
         let counted = meta::get(view, Fact::Grants)?;
         if counted != count {
-            self.broken.push(format!("{counted} grants counted, {count} found"));
+            self.broken.push(format!("grant counter is {counted}, but {count} grants exist"));
         }
         Ok(())
     }
 
-    /// Buckets whose names are paths, and their directories.
+    /// Loads and checks the directory trees. Returns the IDs of the FSO buckets.
     fn tree(&mut self, view: &dyn Read) -> Result<BTreeSet<u64>> {
         for (_, row_value) in rows(view, deleted::DIRECTORIES)? {
             let row: DeletedDirectoryRow = decode(deleted::DIRECTORIES, row_value)?;
             self.detached.insert((row.bucket, row.directory));
         }
-        // A bucket may go before what was in it is freed.
+        // A bucket can be deleted before its deleted directories are freed.
         let mut paths: BTreeSet<u64> = self.detached.iter().map(|(bucket, _)| *bucket).collect();
         for (_, row_value) in rows(view, bucket::TABLE)? {
             let row: BucketRow = decode(bucket::TABLE, row_value)?;
@@ -149,7 +158,7 @@ impl Check {
                 let parent = name.first_chunk().map_or(0, |id| u64::from_be_bytes(*id));
                 let at = (bucket.get(), row.directory);
                 if self.parents.insert(at, parent).is_some() || !name.ends_with(b"/") {
-                    self.broken.push(format!("directory {at:?} is there twice, or as a file"));
+                    self.broken.push(format!("directory {at:?} exists twice or has a file's name"));
                 }
                 if row.implicit {
                     self.implicit.insert(at);
@@ -159,7 +168,8 @@ impl Check {
         Ok(paths)
     }
 
-    /// Counts an entry of `directory` in all directories above it; an entry of one that is detached in none.
+    /// Adds an entry of `directory` to the usage of that directory and all its ancestors. Entries below a detached
+    /// directory are not counted anywhere.
     fn count(&mut self, bucket: u64, directory: u64, entry: &UsageRow) {
         let (mut above, mut at) = (vec![0], directory);
         while at != 0 {
@@ -169,7 +179,7 @@ impl Check {
             above.push(at);
             match self.parents.get(&(bucket, at)) {
                 Some(parent) if above.len() <= 1 + self.parents.len() => at = *parent,
-                _ => return self.broken.push(format!("directory {at} of bucket {bucket} is not reached")),
+                _ => return self.broken.push(format!("directory {at} of bucket {bucket} is unreachable")),
             }
         }
         for directory in above {
@@ -197,13 +207,13 @@ impl Check {
         }
         for (row_key, _) in rows(view, value::TABLE)? {
             if !self.values.iter().any(|at| at.as_slice() == row_key) {
-                self.broken.push(format!("inline value {row_key:02x?} without key"));
+                self.broken.push(format!("inline value {row_key:02x?} belongs to no key"));
             }
         }
         Ok(())
     }
 
-    /// Rows that were there once: each is shown by a snapshot, or about to go.
+    /// Checks that every row of `past` is visible in a snapshot or is about to be reclaimed.
     fn past(&mut self, view: &dyn Read) -> Result<()> {
         let settled = rows(view, snapshot::DELETED)?.is_empty();
         for (row_key, row_value) in rows(view, past::TABLE)? {
@@ -213,7 +223,7 @@ impl Check {
             let past: PastRow = decode(past::TABLE, row_value)?;
             let latest = snapshot::latest_before(view, bucket, past.removed)?;
             if settled && (latest == 0 || latest < past.needed_from()) {
-                self.broken.push(format!("{name} is shown by no snapshot"));
+                self.broken.push(format!("{name} is not visible in any snapshot"));
             }
             if let Some(row) = past.row.filter(|_| !past.earlier) {
                 if bucket::by_id(view, bucket)?.is_some() {
@@ -227,13 +237,13 @@ impl Check {
         Ok(())
     }
 
-    /// Snapshots of single directories.
+    /// Checks the snapshots of individual directories.
     fn snapshots(&mut self, view: &dyn Read) -> Result<()> {
         for (row_key, _) in rows(view, snapshot::ALLOWED)? {
             let (bucket, directory) = usage::split(&row_key)?;
             let at = (bucket.get(), directory.get());
             if !self.parents.contains_key(&at) && !self.is_detached(at) {
-                self.broken.push(format!("directory {at:?} may have snapshots, and is not there"));
+                self.broken.push(format!("snapshottable directory {at:?} does not exist"));
             }
         }
         for (row_key, row_value) in rows(view, snapshot::OF_DIRECTORIES)? {
@@ -242,19 +252,19 @@ impl Check {
             let SnapshotRow { moment, .. } = decode(snapshot::OF_DIRECTORIES, row_value)?;
             let scope = Scope { bucket: BucketId(id), directory: DirectoryId(directory) };
             if !scope.is_allowed(view)? || self.is_detached((id, directory)) {
-                self.broken.push(format!("{scope:?} has a snapshot, and is deleted or may have none"));
+                self.broken.push(format!("{scope:?} has a snapshot but is deleted or not snapshottable"));
             }
             let last = bucket::by_id(view, scope.bucket)?.map_or(0, |row| row.last_snapshot);
             let named = view.get(snapshot::NAMES, &snapshot::name_key(scope.bucket, moment))?;
             if last < moment || named.as_deref() != Some(name) {
-                self.broken.push(format!("the bucket does not keep moment {moment} for {scope:?}"));
+                self.broken.push(format!("bucket does not record snapshot sequence {moment} of {scope:?}"));
             }
             self.count(id, directory, &UsageRow { snapshots: 1, ..UsageRow::default() });
         }
         Ok(())
     }
 
-    /// Earlier versions of keys, and delete markers.
+    /// Checks noncurrent versions and delete markers.
     fn versions(&mut self, view: &dyn Read) -> Result<()> {
         let mut seen = None;
         for (row_key, row_value) in rows(view, version::TABLE)? {
@@ -265,19 +275,19 @@ impl Check {
             let row = version.into_row();
             let name = format!("version {generation} of key {:?} of bucket {bucket}", String::from_utf8_lossy(&key));
             if row.generation != generation {
-                self.broken.push(format!("{name} is of generation {}", row.generation));
+                self.broken.push(format!("{name} has a row of generation {}", row.generation));
             }
             self.usage.entry((id, 0)).or_default().add_version(&row);
             let is_first = seen.replace((id, key.clone())) != Some((id, key.clone()));
             if is_first && !is_marker && key::get(view, bucket, &key)?.is_none() {
-                self.broken.push(format!("{name} is the latest, and is not the key"));
+                self.broken.push(format!("{name} is the latest version, but the key has no current row"));
             }
             self.content(view, bucket, &name, &row)?;
         }
         Ok(())
     }
 
-    /// Every open file has a row that says so, and writers are counted.
+    /// Checks that open files and lease rows match each other, and that each lease holder counts its open files.
     fn leases(&mut self, view: &dyn Read) -> Result<()> {
         let (mut open, mut files) = (BTreeMap::new(), BTreeMap::<String, u64>::new());
         for (row_key, row_value) in rows(view, open::TABLE)? {
@@ -289,22 +299,23 @@ impl Check {
             let (bucket, name) = key::split(&row_key)?;
             let row: KeyRow = decode(key::TABLE, row_value)?;
             if row.lease != 0 && open.remove(&(bucket, row.lease)).as_deref() != Some(name) {
-                self.broken.push(format!("lease {} of a key of bucket {bucket} is not there, or another's", row.lease));
+                self.broken.push(format!("lease {} in bucket {bucket} is missing or names another key", row.lease));
             }
         }
-        self.broken
-            .extend(open.into_keys().map(|(bucket, lease)| format!("lease {lease} in bucket {bucket} without key")));
+        self.broken.extend(
+            open.into_keys().map(|(bucket, lease)| format!("lease {lease} in bucket {bucket} belongs to no key")),
+        );
         for (row_key, row_value) in rows(view, open::HOLDERS)? {
             let (name, row) = (String::from_utf8_lossy(&row_key), decode::<HolderRow>(open::HOLDERS, row_value)?);
             if files.remove(&*name) != Some(row.files) {
-                self.broken.push(format!("writer {name} does not have the {} files open that are counted", row.files));
+                self.broken.push(format!("lease holder {name} has a wrong open file counter of {}", row.files));
             }
         }
-        self.broken.extend(files.into_keys().map(|name| format!("writer {name} is not there")));
+        self.broken.extend(files.into_keys().map(|name| format!("lease holder {name} does not exist")));
         Ok(())
     }
 
-    /// What a row refers to is there, and its alone.
+    /// Checks that the data that a row references exists, has the right length and belongs to no other row.
     fn content(&mut self, view: &dyn Read, bucket: BucketId, name: &str, row: &KeyRow) -> Result<()> {
         let mut sum = 0;
         for (id, block) in row.blocks()? {
@@ -327,11 +338,11 @@ impl Check {
                 sum += decode::<PartRow>(part::TABLE, entry?.1)?.length;
             }
             if !self.uploads.insert((bucket.get(), row.upload.clone())) {
-                self.broken.push(format!("{name} shares its parts with another"));
+                self.broken.push(format!("{name} shares its parts with another key"));
             }
         }
         if sum != row.length {
-            self.broken.push(format!("{name} has {sum} bytes, its row says {}", row.length));
+            self.broken.push(format!("{name} has {sum} bytes of data, but its row records {}", row.length));
         }
         Ok(())
     }
@@ -343,14 +354,14 @@ impl Check {
             self.usage.entry((bucket.get(), 0)).or_default().uploads += 1;
             let at = (bucket.get(), Bytes::copy_from_slice(&id.0));
             if !self.uploads.insert(at.clone()) {
-                self.broken.push(format!("upload {id} is completed and under way"));
+                self.broken.push(format!("upload {id} is both completed and in progress"));
             }
             self.open_uploads.insert(at, row.replication());
         }
         for (_, row_value) in rows(view, deleted::PARTS)? {
             let row: DeletedPartsRow = decode(deleted::PARTS, row_value)?;
             if !self.uploads.insert((row.bucket, row.upload)) {
-                self.broken.push("an upload is to be freed and in use".to_owned());
+                self.broken.push("an upload is queued for deletion but still in use".to_owned());
             }
         }
         for (row_key, row_value) in rows(view, part::TABLE)? {
@@ -361,7 +372,7 @@ impl Check {
                 self.usage.entry((bucket.get(), 0)).or_default().add_part(*replication, row.length);
             }
             if !self.uploads.contains(&at) {
-                self.broken.push(format!("part {number} of upload {id}, which nothing refers to"));
+                self.broken.push(format!("part {number} of upload {id} is orphaned"));
             }
             for slice in &row.slices {
                 self.own(slice.block, format!("part {number} of upload {id}"));
@@ -392,7 +403,7 @@ impl Check {
             if self.parents.contains_key(&at) {
                 (counted.quota_bytes, counted.quota_names) = (row.quota_bytes, row.quota_names);
             }
-            // What is below a detached directory counts nowhere, and its counters go with it.
+            // Entries below a detached directory are not counted. Their usage rows are freed with the directory.
             if row != counted && !self.is_detached(at) {
                 self.broken.push(format!("usage of {at:?}: {row:?} recorded, {counted:?} counted"));
             }
@@ -427,11 +438,11 @@ impl Check {
         }
         let listed: BTreeSet<_> = rows(view, delegation::EXPIRIES)?.iter().map(|(key, _)| key.to_vec()).collect();
         if listed != expected {
-            self.broken.push("tokens and their expiries do not match".to_owned());
+            self.broken.push("delegation tokens do not match their expiry index".to_owned());
         }
         let counted = meta::get(view, Fact::Tokens)?;
         if counted != expected.len() as u64 {
-            self.broken.push(format!("{counted} tokens counted, {} found", expected.len()));
+            self.broken.push(format!("delegation token counter is {counted}, but {} tokens exist", expected.len()));
         }
         Ok(())
     }
@@ -450,16 +461,17 @@ impl Check {
             }
         }
         let halves = pairs.into_iter().filter(|(_, count)| *count != 2);
-        self.broken.extend(halves.map(|((group, user), _)| format!("only one of group {group} and {user} knows it")));
+        self.broken
+            .extend(halves.map(|((group, user), _)| format!("membership of {user} in group {group} is one-sided")));
         for (row_key, row_value) in rows(view, identity::POLICIES)? {
             let name = String::from_utf8_lossy(&row_key).into_owned();
             let (counted, found) =
                 (decode::<PolicyRow>(identity::POLICIES, row_value)?.attached, attached.remove(&name));
             if counted != found.unwrap_or(0) {
-                self.broken.push(format!("{found:?} have policy {name}, which counts {counted}"));
+                self.broken.push(format!("policy {name} records {counted} attachments, but has {found:?}"));
             }
         }
-        self.broken.extend(attached.into_keys().map(|name| format!("policy {name}, which somebody has, is not there")));
+        self.broken.extend(attached.into_keys().map(|name| format!("attached policy {name} does not exist")));
         Ok(())
     }
 
@@ -472,7 +484,7 @@ impl Check {
                 Err(super::Stop::Refused(error)) => return Err(corrupt(volume::USAGE, error)),
             };
             if row.used != counted {
-                self.broken.push(format!("volume {name} takes {counted} bytes, {} are recorded", row.used));
+                self.broken.push(format!("volume {name} uses {counted} bytes, but {} are recorded", row.used));
             }
         }
         let mut counts: BTreeMap<String, u64> = BTreeMap::new();
@@ -488,57 +500,60 @@ impl Check {
                 set.insert(row.id);
             }
             if u64::from(BucketId(row.id).shard()) >= shards {
-                self.broken.push(format!("bucket {volume_name}/{name} is in a shard beyond the {shards} of the map"));
+                self.broken.push(format!("bucket {volume_name}/{name} is outside the map's {shards} shards"));
             }
             if view.get(bucket::NAMES, &bucket::name_key(BucketId(row.id)))?.as_ref() != Some(&row_key) {
-                self.broken.push(format!("bucket {volume_name}/{name} is not found by its id {}", row.id));
+                self.broken.push(format!("bucket {volume_name}/{name} cannot be found by its ID {}", row.id));
             }
         }
         if rows(view, bucket::NAMES)?.len() != ids.len() {
-            self.broken.push("ids without bucket, or an id of two".to_owned());
+            self.broken.push("a bucket ID maps to no bucket, or two buckets share an ID".to_owned());
         }
         if meta::get(view, Fact::Buckets)? != count {
-            self.broken.push(format!("{} buckets counted, {count} found", meta::get(view, Fact::Buckets)?));
+            self.broken
+                .push(format!("bucket counter is {}, but {count} buckets exist", meta::get(view, Fact::Buckets)?));
         }
         for (row_key, row_value) in rows(view, volume::TABLE)? {
             let name = String::from_utf8_lossy(&row_key).into_owned();
             let row: VolumeRow = decode(volume::TABLE, row_value)?;
             let found = counts.remove(&name).unwrap_or(0);
             if row.bucket_count != found {
-                self.broken.push(format!("volume {name} counts {} buckets, has {found}", row.bucket_count));
+                self.broken.push(format!("volume {name} records {} buckets, but has {found}", row.bucket_count));
             }
         }
         for (name, _) in counts {
-            self.broken.push(format!("buckets of volume {name}, which is not there"));
+            self.broken.push(format!("buckets exist in missing volume {name}"));
         }
         for (row_key, _) in rows(view, usage::TABLE)? {
             let (bucket, directory) = usage::split(&row_key)?;
             if !ids.contains(&bucket.get()) && directory == DirectoryId::ROOT {
-                self.broken.push(format!("usage of bucket {bucket}, which is not there"));
+                self.broken.push(format!("usage row exists for missing bucket {bucket}"));
             }
         }
         for (row_key, _) in rows(view, setting::TABLE)? {
             let (bucket, kind) = setting::split(&row_key)?;
             if !set.contains(&bucket.get()) {
-                self.broken.push(format!("setting {kind:?} of bucket {bucket}, which has none or is not there"));
+                self.broken.push(format!("bucket {bucket} is missing or does not record its setting {kind:?}"));
             }
         }
         let leaving: BTreeSet<u64> = self.detached.iter().map(|(bucket, _)| *bucket).collect();
         for (row_key, _) in rows(view, key::TABLE)? {
             let (bucket, _) = key::split(&row_key)?;
             if !ids.contains(&bucket.get()) && !leaving.contains(&bucket.get()) {
-                self.broken.push(format!("a key of bucket {bucket}, which is not there"));
+                self.broken.push(format!("a key exists in missing bucket {bucket}"));
             }
         }
         Ok(())
     }
 }
 
-/// Every block of every grant that ever was is referred to by a key, a part, the queue or a live grant, or was handed to the SCM.
-/// `granted` and `purged` are the caller's own account.
+/// Checks that no block has leaked, and returns a description of each violation.
+///
+/// Every block that was ever granted must either have been handed to the SCM for deletion, or be referenced by a key, a
+/// part, the delete queue or a live grant. The caller tracks the `granted` and `purged` blocks itself.
 ///
 /// # Errors
-/// A row that cannot be read or decoded.
+/// Fails if a row cannot be read or decoded.
 pub fn check_none_lost(view: &dyn Read, granted: &BTreeSet<u64>, purged: &BTreeSet<u64>) -> Result<Vec<String>> {
     let mut check = Check::default();
     check.grants(view)?;
@@ -549,7 +564,7 @@ pub fn check_none_lost(view: &dyn Read, granted: &BTreeSet<u64>, purged: &BTreeS
     for block in granted {
         let (owned, gone) = (check.owners.contains_key(block), purged.contains(block));
         if owned == gone {
-            broken.push(format!("block {block:#x}: referred to: {owned}, handed to the SCM: {gone}"));
+            broken.push(format!("block {block:#x} must be either referenced ({owned}) or purged ({gone})"));
         }
     }
     for block in check.owners.keys().filter(|block| !granted.contains(block)) {

@@ -1,9 +1,12 @@
-//! The pure state machine: what each change does to the rows.
+//! The OM's pure state machine, which computes the row changes of each command.
 //!
-//! `execute` runs on the leader, on the applied rows with the effects of everything executed before; it reads no clock, draws no
-//! random number and does no I/O besides its view. Time, ids, random bytes, identity and block ranges are settled before, in
-//! the [`command::Command`]. Every input is answered: an invalid command is a refusal. The only error is a view that cannot be read, which
-//! stops the member.
+//! [`execute`] runs on the leader. It reads the applied rows plus the overlay, which holds the effects of all earlier
+//! commands. It reads no clock, generates no random numbers and does no I/O other than reading its view. Timestamps,
+//! IDs, random bytes, the caller's identity and block ranges are all resolved beforehand and passed in with the
+//! [`command::Command`].
+//!
+//! Every command gets a response: an invalid command is rejected with an error for the client. Execution itself fails
+//! only if the view cannot be read, and that stops the member.
 
 pub mod command;
 #[cfg(test)]
@@ -57,44 +60,44 @@ pub(crate) use transaction::find_bucket;
 use versions::lifecycle;
 pub use view::NamespaceView;
 
-/// What the leader's settings say about changes.
+/// The leader's settings that affect the execution of commands.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// How long a token for reading lives; blocks are freed no earlier than that after their delete.
+    /// TTL of read tokens, in milliseconds. Deleted blocks are kept for at least this long before they are freed.
     pub read_token_life_ms: u64,
-    /// Most bytes of an inline value where a bucket may have them.
+    /// Maximum size of an inline value in bytes, for buckets that allow inline values.
     pub inline_max: u32,
-    /// Whether lists of rights are in force.
+    /// Whether native ACLs are enforced.
     pub acl_enabled: bool,
-    /// How long the writer of an open file is silent before others may go on with it.
+    /// How long the writer of an open file must be idle before another writer may take over its lease, in milliseconds.
     pub lease_soft_limit_ms: u64,
 }
 
-/// Work that became possible.
+/// A signal from a command to the background tasks, usually that new work is available.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Hint {
-    /// There are blocks to free.
+    /// Blocks were queued for deletion.
     Deleted,
-    /// There are uploads whose parts are to be freed.
+    /// The parts of an upload were queued for deletion.
     DeletedParts,
-    /// There are directories of which all is to be freed.
+    /// The contents of a directory were queued for deletion.
     DeletedDirectories,
-    /// There are moments that no snapshot shows any more.
+    /// A snapshot was deleted, so the rows that only it retained can be reclaimed.
     DeletedSnapshots,
-    /// There is a new grant, or one with another expiry.
+    /// A grant was created, or its expiry time changed.
     Grants,
-    /// Something happened that somebody wants to be told of.
+    /// An event was queued for a bucket notification.
     Events,
-    /// Something happened, and too much waits already for it to be told.
+    /// An event was dropped because its bucket's event queue is full.
     EventDropped,
 }
 
-/// Why a command does nothing.
+/// The reason why a command or query failed. A failed command has no effects.
 #[derive(Debug)]
 pub(crate) enum Stop {
-    /// It is refused.
+    /// The request is invalid or not allowed. The client receives this error.
     Refused(Error),
-    /// The view cannot be read.
+    /// The view could not be read.
     Store(ozone_kvstore::Error),
 }
 
@@ -109,7 +112,7 @@ impl From<ozone_kvstore::Error> for Stop {
     }
 }
 
-/// The key-space manager's executor.
+/// The OM's [`Executor`], which runs commands for the consensus group.
 #[derive(Clone, Debug)]
 pub struct Core {
     settings: Settings,
@@ -118,7 +121,7 @@ pub struct Core {
 }
 
 impl Core {
-    /// Makes one.
+    /// Creates an executor with an empty directory cache.
     pub fn new(settings: Settings) -> Self {
         Self { settings, directories: Arc::default(), expiry_ms: u64::MAX }
     }
@@ -148,10 +151,10 @@ impl Executor for Core {
     }
 }
 
-/// Decides what a change does.
+/// Computes the effects of a command.
 ///
 /// # Errors
-/// Only where `view` cannot be read or holds rows that cannot be ours.
+/// Fails only if `view` cannot be read or contains corrupt rows. A rejected command is reported in the effects.
 pub fn execute(
     settings: &Settings,
     view: &NamespaceView<'_>,
@@ -161,7 +164,7 @@ pub fn execute(
     execute_until(stamp.now_ms, settings, view, stamp, change.into())
 }
 
-/// Decides what a change does while data may expire, and locks may end, only up to `expiry_ms`.
+/// Computes the effects of a command. Data expires and object locks end only up to the confirmed time `expiry_ms`.
 fn execute_until(
     expiry_ms: u64,
     settings: &Settings,
@@ -245,10 +248,10 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, Stop> {
     }
 }
 
-/// Finds a key and where its bytes are; for benches and offline tools.
+/// Looks up a key and its blocks. Used by benchmarks and offline tools.
 ///
 /// # Errors
-/// As the operation LookupKey.
+/// Returns the same errors as the `LookupKey` operation.
 pub fn lookup(
     view: &NamespaceView<'_>,
     address: &command::Address,
@@ -258,10 +261,10 @@ pub fn lookup(
     Ok(read::describe_key(view, key, &at, true)?.info)
 }
 
-/// A page of keys; for benches and offline tools.
+/// Returns one page of a bucket's keys. Used by benchmarks and offline tools.
 ///
 /// # Errors
-/// As the operation ListKeys.
+/// Returns the same errors as the `ListKeys` operation.
 pub fn list_keys(
     view: &NamespaceView<'_>,
     address: &command::Address,

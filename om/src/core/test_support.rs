@@ -1,4 +1,4 @@
-//! Commands executed one after the other on rows in memory, as a leader does.
+//! A test fixture that executes commands in order on in-memory rows, as a leader does.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ pub(super) const SETTINGS: Settings =
 
 pub(super) type Outcome = Result<Op, ErrorCode>;
 
-/// Rows, some of the latest effects still in the overlay.
+/// An in-memory namespace in which the most recent effects can still be in the overlay.
 pub(super) struct World {
     pub store: MemStore,
     pub overlay: Overlay,
@@ -35,7 +35,7 @@ pub(super) struct World {
     term: u64,
     directories: Directories,
     pub now_ms: u64,
-    /// The time is confirmed up to here.
+    /// The confirmed time, which limits expiry.
     pub expiry_ms: u64,
     pub rng: SeededRng,
 }
@@ -67,7 +67,7 @@ impl World {
         self.rng.below(of) == 0
     }
 
-    /// Runs a command and applies some of what waits.
+    /// Executes a command and applies a random number of the unapplied effects.
     pub fn run(&mut self, command: impl Into<Change>) -> Outcome {
         let outcome = self.run_held(command);
         let keep = self.pick(4);
@@ -75,7 +75,7 @@ impl World {
         outcome
     }
 
-    /// Runs a command; its effects stay in the overlay.
+    /// Executes a command and leaves its effects in the overlay.
     pub fn run_held(&mut self, command: impl Into<Change>) -> Outcome {
         self.sequence += 1;
         let stamp = Stamp { now_ms: self.now_ms, term: self.term, sequence: self.sequence, layout: FIRST_LAYOUT };
@@ -90,7 +90,7 @@ impl World {
         )
         .unwrap();
         if effects.reply.is_err() {
-            assert!(effects.rows.is_empty(), "a refusal changes nothing");
+            assert!(effects.rows.is_empty(), "a rejected command must not change any rows");
         }
         self.overlay.add(self.sequence, &effects.rows);
         self.waiting.push((self.sequence, effects.rows));
@@ -100,13 +100,14 @@ impl World {
         }
     }
 
-    /// The last command whose effects every member has for good.
+    /// Returns the sequence number of the last applied command, which no failover can lose.
     fn settled(&self) -> u64 {
         self.waiting.first().map_or(self.sequence, |(number, _)| number - 1)
     }
 
-    /// The leader is lost, with what no other member has: everything after command `last`. The next leader goes on from there, with the same numbers; or the same one
-    /// does, in its term, where it was about to hand over and did not.
+    /// Simulates a failover that loses all commands after `last`. The next leader reuses their sequence numbers.
+    ///
+    /// With `same_term`, the same leader continues in its term, as it does after a failed leadership transfer.
     pub fn fail_over(&mut self, last: u64, same_term: bool) {
         self.waiting.retain(|(number, _)| *number <= last);
         self.overlay = Overlay::default();
@@ -115,7 +116,7 @@ impl World {
         self.term += u64::from(!same_term);
     }
 
-    /// Applies what waits but for the last `keep`.
+    /// Applies all unapplied effects except those of the last `keep` commands.
     pub fn apply(&mut self, keep: usize) {
         let count = self.waiting.len().saturating_sub(keep);
         for (number, batch) in self.waiting.drain(..count) {
@@ -125,18 +126,18 @@ impl World {
     }
 }
 
-/// Makes a directory and those above it.
+/// Returns a command that creates a directory and its ancestors.
 pub(super) fn directory(address: Address, path: &[u8]) -> Command {
     Command::CreateDirectory { address, path: name(path), attributes: None, only_last: false }
 }
 
-/// Histories that a test runs; `OZONE_SEEDS=50` has it run fifty times as many.
+/// Returns the seeds that a randomized test runs. Setting `OZONE_SEEDS=50` multiplies their number by 50.
 pub(super) fn seeds(usual: u64) -> std::ops::Range<u64> {
     let times = std::env::var("OZONE_SEEDS").ok().and_then(|times| times.parse().ok()).unwrap_or(1);
     0..usual * times
 }
 
-/// A model as it was after each of the latest commands: it goes back where a leader is lost.
+/// Copies of a test's model after each recent command, so that the model can be rolled back on a failover.
 pub(super) struct Lives<M>(Vec<(u64, M)>);
 
 impl<M: Clone> Lives<M> {
@@ -144,7 +145,8 @@ impl<M: Clone> Lives<M> {
         Self(Vec::new())
     }
 
-    /// Takes note of the model. Now and then the leader is lost; then the model is answered that holds for the next one.
+    /// Records the model, and occasionally simulates a failover. After a failover, returns the model that matches the
+    /// new leader's state.
     pub fn go_on(&mut self, world: &mut World, model: &M) -> Option<M> {
         self.0.push((world.sequence, model.clone()));
         let settled = world.settled();
@@ -167,7 +169,7 @@ pub(super) fn address(at: &(String, String)) -> Address {
     Address { volume: VolumeName::new(&*at.0).unwrap(), bucket: BucketName::new(&*at.1).unwrap() }
 }
 
-/// A new bucket that takes inline values, with its volume.
+/// Returns the arguments to create a bucket that allows inline values, and its volume if needed.
 pub(super) fn bucket(address: Address, owner: &str, layout: Layout) -> CreateBucket {
     CreateBucket {
         address,
@@ -186,7 +188,7 @@ pub(super) fn bucket(address: Address, owner: &str, layout: Layout) -> CreateBuc
     }
 }
 
-/// A commit of these bytes, inline.
+/// Returns the arguments to commit `bytes` as an inline value.
 pub(super) fn put(address: Address, key: &[u8], owner: &str, bytes: impl Into<Bytes>) -> CommitKey {
     let bytes = bytes.into();
     CommitKey {
@@ -205,7 +207,7 @@ pub(super) fn put(address: Address, key: &[u8], owner: &str, bytes: impl Into<By
     }
 }
 
-/// A delete of a key that is there.
+/// Returns a command that deletes a key, which must exist.
 pub(super) fn delete(address: Address, key: &[u8]) -> Command {
     let conditions = Conditions::default();
     Command::DeleteKey(DeleteKey {

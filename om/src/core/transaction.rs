@@ -1,6 +1,7 @@
-//! One command at work: the view it reads, the rows it will change, what it frees.
+//! The transaction in which one command executes.
 //!
-//! Rows that a command touches more than once (usage, the queues) are gathered here and put once at the end.
+//! Rows that a command can update more than once, such as usage counters and the delete queue, are accumulated in the
+//! transaction and written once at the end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,12 +29,13 @@ use crate::tables::usage::{self, UsageRow};
 use crate::tables::volume;
 use crate::tables::{corrupt, encode, value};
 
-/// See the module.
+/// The state of one executing command: the view that it reads, the rows that it writes and the blocks that it frees.
 pub(crate) struct Tx<'a> {
     pub settings: &'a Settings,
     pub view: &'a NamespaceView<'a>,
     pub stamp: Stamp,
-    /// The time by which data expires and locks end. It is before the stamp while the clocks are not confirmed.
+    /// The time up to which data expires and object locks end. It lags behind the stamp while the time is not
+    /// confirmed.
     pub expiry_ms: u64,
     pub by: Caller,
     pub batch: Batch,
@@ -45,41 +47,42 @@ pub(crate) struct Tx<'a> {
     new_directories: u16,
     usage: BTreeMap<(BucketId, DirectoryId), Counted>,
     limits: BTreeMap<BucketId, Limits>,
-    /// Whether quotas are.
+    /// Whether the command is rejected if it exceeds a quota.
     pub(super) is_judged: bool,
-    /// Moments of buckets' latest snapshots; 0 = none.
+    /// The sequence number of each bucket's latest snapshot, or 0 if the bucket has none.
     snapshots: BTreeMap<BucketId, u64>,
-    /// Writers of open files.
+    /// The lease holders that this command has read or updated.
     pub(super) holders: Holders,
-    /// Entries of the journal written.
+    /// Number of rows that this command has written to the snapshot change journal.
     pub(super) changes: u32,
-    /// Events taken down.
+    /// Number of events that this command has queued.
     pub(super) events: u16,
-    /// What it deletes expired.
+    /// Whether this command's deletes are lifecycle expirations.
     pub(super) is_expiry: bool,
-    /// Buckets in which a directory that was there is not as it was.
+    /// Buckets in which this command changed or removed an existing directory.
     pub(super) changed_directories: BTreeSet<BucketId>,
-    /// Directories that are no more: their usage goes too.
+    /// Removed buckets and directories, whose usage rows must be deleted.
     gone: BTreeSet<(BucketId, DirectoryId)>,
 }
 
-/// Usage as it was, and as the command leaves it.
+/// A usage row before and after the command.
 struct Counted {
     before: UsageRow,
     now: UsageRow,
 }
 
-/// What becomes of an implicit directory that holds nothing any more.
+/// How to treat an implicit directory when its last entry is removed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Emptied {
-    /// To S3 it never was there.
+    /// Remove the directory, because it was never visible to S3 clients.
     Goes,
-    /// To a filesystem it was.
+    /// Keep the directory and make it explicit, because filesystem clients could see it.
     Stays,
 }
 
-/// LIMIT: blocks that work of the background frees in one command, and bytes of rows that it writes, but for those of the last key: far from where a command is refused, and
-/// from what the SCM takes at once.
+/// LIMIT: maximum number of blocks that one background command frees, and maximum bytes of rows that it writes. The
+/// command's last key may exceed both. They are far below the size at which a command is rejected, and below the number
+/// of blocks that the SCM accepts in one call.
 pub(super) const FREED_MAX: usize = 50_000;
 const ROWS_BYTES_MAX: usize = 1 << 20;
 
@@ -111,12 +114,15 @@ impl<'a> Tx<'a> {
         }
     }
 
-    /// Whether the rest had better be another command's.
+    /// Returns whether this command has reached its size limits and should leave remaining work to the next command.
     pub fn is_full(&self) -> bool {
         self.freed.len() > FREED_MAX || self.batch.size() > ROWS_BYTES_MAX
     }
 
-    /// The row of a bucket, or the refusal that says which of its names is not there.
+    /// Returns the row of a bucket, following links, and records the bucket's quotas and latest snapshot.
+    ///
+    /// # Errors
+    /// `VolumeNotFound`, `BucketNotFound` or `LinkLoop` if the address does not resolve to a bucket.
     pub fn bucket(&mut self, address: &Address) -> Result<BucketRow, Stop> {
         let (real, row) = link::follow(self.view, address)?;
         let volume = &real.as_ref().unwrap_or(address).volume;
@@ -125,15 +131,15 @@ impl<'a> Tx<'a> {
         Ok(row)
     }
 
-    /// Puts a bucket's row, by whatever name it was found.
+    /// Writes a bucket's row. Finds the row key by bucket ID, because the caller may have reached the bucket by a link.
     pub fn put_bucket(&mut self, row: &BucketRow) -> Result<(), Stop> {
         let name = self.view.get(bucket::NAMES, &bucket::name_key(BucketId(row.id)))?;
-        let name = name.ok_or_else(|| corrupt(bucket::NAMES, format_args!("no bucket of id {}", row.id)))?;
+        let name = name.ok_or_else(|| corrupt(bucket::NAMES, format_args!("no name for bucket {}", row.id)))?;
         self.batch.put(bucket::TABLE, name, encode(row));
         Ok(())
     }
 
-    /// Moment of a bucket's latest snapshot; 0 = none.
+    /// Returns the sequence number of a bucket's latest snapshot, or 0 if the bucket has none.
     pub fn last_snapshot(&mut self, bucket: BucketId) -> Result<u64, Stop> {
         if let Some(moment) = self.snapshots.get(&bucket) {
             return Ok(*moment);
@@ -143,7 +149,7 @@ impl<'a> Tx<'a> {
         Ok(moment)
     }
 
-    /// Usage of a bucket, or of a directory in it, to be changed.
+    /// Returns the usage counters of a bucket or one of its directories for updating.
     pub fn usage(&mut self, bucket: BucketId, directory: DirectoryId) -> Result<&mut UsageRow, Stop> {
         Ok(match self.usage.entry((bucket, directory)) {
             std::collections::btree_map::Entry::Occupied(row) => &mut row.into_mut().now,
@@ -154,7 +160,7 @@ impl<'a> Tx<'a> {
         })
     }
 
-    /// Changes what a bucket and the directories above an entry count.
+    /// Applies `change` to the usage counters of a bucket and of an entry's ancestor directories.
     pub fn count(
         &mut self,
         bucket: BucketId,
@@ -168,35 +174,35 @@ impl<'a> Tx<'a> {
         })
     }
 
-    /// Its counters go: it is no more.
+    /// Deletes the usage row of a removed bucket or directory when the command finishes.
     pub fn forget_usage(&mut self, bucket: BucketId, directory: DirectoryId) {
         self.gone.insert((bucket, directory));
     }
 
-    /// An id for a directory to be made.
+    /// Allocates the ID of a new directory.
     pub fn directory_id(&mut self) -> DirectoryId {
         let id = DirectoryId(self.stamp.sequence << 16 | u64::from(self.new_directories));
-        self.new_directories += 1; // at most as many as a path has parts
+        self.new_directories += 1; // Bounded by the number of components in a path.
         id
     }
 
-    /// Frees blocks.
+    /// Queues blocks for deletion.
     pub fn free(&mut self, spans: impl IntoIterator<Item = BlockSpan>) {
         self.freed.extend(spans);
     }
 
-    /// Frees blocks no earlier than `not_before_ms`, where that is later than usual.
+    /// Queues blocks for deletion no earlier than `not_before_ms`, if that is later than the default time.
     pub fn free_not_before(&mut self, spans: impl IntoIterator<Item = BlockSpan>, not_before_ms: u64) {
         self.freed_not_before_ms = self.freed_not_before_ms.max(not_before_ms);
         self.free(spans);
     }
 
-    /// Frees the blocks of slices.
+    /// Queues the blocks of `slices` for deletion.
     pub fn free_slices(&mut self, slices: &[Slice]) {
         self.free(slices.iter().map(|slice| BlockSpan { first: slice.block, more: 0 }));
     }
 
-    /// Frees all parts of an upload, later, in the background.
+    /// Queues all parts of an upload for deletion by a background task.
     pub fn free_upload(&mut self, bucket: BucketId, upload: Bytes) {
         let row = DeletedPartsRow {
             not_before_ms: self.freed_not_before_ms,
@@ -209,26 +215,28 @@ impl<'a> Tx<'a> {
             deleted::parts_key(self.stamp.sequence, self.freed_uploads).to_vec(),
             encode(&row),
         );
-        self.freed_uploads += 1; // at most one a key, and a command has at most 1,000 keys
+        self.freed_uploads += 1; // Cannot overflow: a command has at most 1,000 keys, each with at most one upload.
         self.hints.push(Hint::DeletedParts);
     }
 
-    /// Frees all that is in a directory that nothing leads to any more, later, in the background.
+    /// Queues the contents of an unreachable directory for deletion by a background task.
     pub fn free_directory(&mut self, bucket: BucketId, directory: DirectoryId) {
         self.free_directory_as(bucket, directory, self.freed_not_before_ms, self.stamp.sequence);
     }
 
-    /// The same no earlier than `not_before_ms`, and as of the command `removed`.
+    /// Like [`Self::free_directory`], but frees no blocks before `not_before_ms`, and records `removed` as the sequence
+    /// number of the command that deleted the directory.
     pub fn free_directory_as(&mut self, bucket: BucketId, directory: DirectoryId, not_before_ms: u64, removed: u64) {
         let (bucket, directory) = (bucket.get(), directory.get());
         let row = DeletedDirectoryRow { not_before_ms, bucket, directory, removed, ..Default::default() };
         let key = deleted::parts_key(self.stamp.sequence, self.freed_directories);
         self.batch.put(deleted::DIRECTORIES, key.to_vec(), encode(&row));
-        self.freed_directories += 1; // a command frees at most 1,000 entries
+        self.freed_directories += 1; // Cannot overflow: a command frees at most 1,000 entries.
         self.hints.push(Hint::DeletedDirectories);
     }
 
-    /// Frees what a row refers to, no earlier than `not_before_ms` where that is later than usual. The row itself is the caller's to change.
+    /// Frees the blocks, inline value or parts that `row` references. Blocks are freed no earlier than `not_before_ms`,
+    /// if that is later than the default time. The caller must update or delete the row itself.
     pub fn free_content(&mut self, bucket: BucketId, row: &KeyRow, not_before_ms: u64) {
         self.free_not_before(row.slices.iter().map(|slice| BlockSpan { first: slice.block, more: 0 }), not_before_ms);
         if row.inline_copies != 0 {
@@ -239,24 +247,25 @@ impl<'a> Tx<'a> {
         }
     }
 
-    /// Puts an entry where none was, and counts it.
+    /// Writes an entry at a vacant location and adds it to the usage counters.
     pub fn put_entry(&mut self, bucket: BucketId, place: &Place, row: &KeyRow) -> Result<(), Stop> {
         self.put_row(bucket, &place.name, row)?;
         let more = UsageRow::of(row);
         self.count(bucket, &place.above, |usage| usage.add(&more))
     }
 
-    /// An entry's content leaves and is counted no longer; its row is to be replaced.
+    /// Retires an entry's content and subtracts it from the usage counters. The caller must overwrite or delete the
+    /// row.
     pub fn replace_entry(&mut self, bucket: BucketId, place: &Place, row: &KeyRow) -> Result<(), Stop> {
         self.retire(bucket, &place.name, row, Leaving::default())?;
         let less = UsageRow::of(row);
         self.count(bucket, &place.above, |usage| usage.subtract(&less))
     }
 
-    /// Removes an entry: a key, or a directory in which nothing is counted any more.
+    /// Removes a key, or a directory whose contents are no longer counted in the usage of its ancestors.
     ///
     /// # Errors
-    /// `ContainsSnapshot`, before anything is changed.
+    /// `ContainsSnapshot` if the directory contains snapshots. In that case the transaction is unchanged.
     pub fn remove_entry(&mut self, bucket: BucketId, entry: &Entry) -> Result<(), Stop> {
         if entry.row.directory != 0 {
             self.require_no_snapshots(bucket, &entry.row)?;
@@ -267,7 +276,7 @@ impl<'a> Tx<'a> {
         self.replace_entry(bucket, &entry.place, &entry.row)
     }
 
-    /// Makes an implicit directory one that was asked for.
+    /// Makes an implicit directory explicit. Does nothing if the directory is already explicit.
     pub fn make_explicit(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<(), Stop> {
         if !row.implicit {
             return Ok(());
@@ -276,7 +285,7 @@ impl<'a> Tx<'a> {
         self.put_row(bucket, name, &row)
     }
 
-    /// Sees to the directories above an entry that left: what becomes of implicit ones that hold nothing now.
+    /// Applies `policy` to the implicit ancestors of a removed entry that are now empty, innermost first.
     pub fn settle(&mut self, bucket: BucketId, above: &[Arc<Directory>], emptied: Emptied) -> Result<(), Stop> {
         for (at, directory) in above.iter().enumerate().rev() {
             let known_gone = self.gone.contains(&(bucket, directory.id));
@@ -292,7 +301,7 @@ impl<'a> Tx<'a> {
         Ok(())
     }
 
-    /// The effects, with the gathered rows.
+    /// Writes the accumulated rows, checks quotas and returns the command's effects.
     pub fn finish(mut self, reply: Op) -> Result<Effects<Hint>, Stop> {
         if !self.freed.is_empty() {
             deleted::merge(&mut self.freed);
@@ -328,14 +337,14 @@ impl<'a> Tx<'a> {
 }
 
 impl Tx<'_> {
-    /// Judges what buckets take now, and carries it into what their volumes do.
+    /// Checks the new usage of each bucket against the bucket and volume quotas, and updates the volume's usage.
     fn follow_volumes(&mut self) -> Result<(), Stop> {
         let buckets = self.usage.iter().filter(|((_, directory), _)| *directory == DirectoryId::ROOT);
         for ((bucket, _), Counted { before, now }) in buckets {
             let now = if self.gone.contains(&(*bucket, DirectoryId::ROOT)) { &UsageRow::default() } else { now };
             let counted = match self.limits.get(bucket).filter(|_| self.is_judged) {
                 Some(limits) => limits.check(self.view, before, now)?.map(|(volume, row)| (volume.to_owned(), row)),
-                // Work of the background, which a quota must not stop.
+                // A quota must not block background work, so only update the counter.
                 None => match Limits::of_bucket(self.view, *bucket)? {
                     Some(limits) => limits.follow(self.view, before, now)?.map(|row| (limits.volume().to_owned(), row)),
                     None => None,
@@ -349,12 +358,15 @@ impl Tx<'_> {
     }
 }
 
-/// The row of the bucket that an address leads to.
+/// Returns the row of the bucket at `address`, following links.
 pub(crate) fn find_bucket(view: &dyn Read, address: &Address) -> Result<BucketRow, Stop> {
     Ok(link::follow(view, address)?.1)
 }
 
-/// The row of a bucket or link, or the refusal that says which of its names is not there.
+/// Returns the row of the bucket or link at `address`, without following links.
+///
+/// # Errors
+/// `VolumeNotFound` or `BucketNotFound`, depending on which name does not exist.
 pub(crate) fn find_own_bucket(view: &dyn Read, address: &Address) -> Result<BucketRow, Stop> {
     match bucket::get(view, address.volume.as_str(), address.bucket.as_str())? {
         Some(row) => Ok(row),
@@ -365,12 +377,12 @@ pub(crate) fn find_own_bucket(view: &dyn Read, address: &Address) -> Result<Buck
     }
 }
 
-/// There is no such volume.
+/// Returns the error for a volume that does not exist.
 pub(crate) fn no_volume(name: &str) -> Error {
     Error::new(ErrorCode::VolumeNotFound, format!("volume `{name}` does not exist"))
 }
 
-/// Success without a value.
+/// Returns the response of a command that succeeded without a result.
 pub(crate) fn empty() -> Op {
     Op::Empty(ozone_proto::om::v1::Empty {})
 }

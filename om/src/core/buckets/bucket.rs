@@ -1,4 +1,4 @@
-//! Buckets.
+//! Commands that create, update and delete buckets.
 
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::limits::BUCKET_COUNT_MAX;
@@ -18,34 +18,33 @@ use crate::tables::meta::{self, Fact};
 use crate::tables::usage::UsageRow;
 use crate::tables::{self, encode, event, key, lifecycle, setting};
 
-/// Makes a bucket.
+/// Creates a bucket, and also its volume if that is missing and `create_volume` is set.
 pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, Stop> {
     let Address { volume: volume_name, bucket: bucket_name } = &create.address;
     let existing = crate::tables::volume::get(tx.view, volume_name.as_str())?;
     let mut volume_row = match existing {
         Some(row) => row,
-        // S3's belongs to nobody: whoever owned it would own everybody's buckets.
+        // The S3 volume has no owner, because its owner would control the buckets of all users.
         None if volume_name.as_str() == S3_VOLUME && create.create_volume => volume::new(tx, volume_name, ""),
         None if create.create_volume => volume::new(tx, volume_name, &create.owner),
         None => return Err(no_volume(volume_name.as_str()).into()),
     };
     if bucket::get(tx.view, volume_name.as_str(), bucket_name.as_str())?.is_some() {
-        let message = format!("bucket `{}` exists already", create.address);
+        let message = format!("bucket `{}` already exists", create.address);
         return Err(Error::new(ErrorCode::BucketAlreadyExists, message).into());
     }
     let count = meta::get(tx.view, Fact::Buckets)?;
     if count >= BUCKET_COUNT_MAX {
-        // LIMIT: as in Ozone; listings of buckets and their caches stay bounded.
-        let message = format!("there are {count} buckets; {BUCKET_COUNT_MAX} are the most");
+        // LIMIT: the same maximum as in Apache Ozone. It bounds bucket listings and bucket caches.
+        let message = format!("cannot create bucket: {count} buckets exist, and the maximum is {BUCKET_COUNT_MAX}");
         return Err(Error::new(ErrorCode::TooManyBuckets, message).into());
     }
     if volume_row.quota_buckets != 0 && volume_row.bucket_count >= volume_row.quota_buckets {
-        let message =
-            format!("volume `{volume_name}` has {} buckets, as many as its quota allows", volume_row.bucket_count);
+        let message = format!("quota exceeded: volume `{volume_name}` already has {} buckets", volume_row.bucket_count);
         return Err(Error::new(ErrorCode::QuotaExceeded, message).into());
     }
     if create.lock.is_some() && create.layout == Layout::FileSystemOptimized {
-        let text = "a bucket of layout FILE_SYSTEM_OPTIMIZED keeps no versions, and so has no object lock";
+        let text = "object lock requires versioning, which FILE_SYSTEM_OPTIMIZED buckets do not support";
         return Err(Error::new(ErrorCode::NotSupported, text).into());
     }
     let row = BucketRow {
@@ -94,13 +93,13 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, Stop>
     )))
 }
 
-/// Changes a bucket's properties.
+/// Updates a bucket's properties. For a link, only the owner can be changed.
 pub(crate) fn update(tx: &mut Tx<'_>, address: &Address, by: &Caller, change: BucketChange) -> Result<Op, Stop> {
     let mut row = find_own_bucket(tx.view, address)?;
     by.require_owner(&row.owner, format_args!("bucket `{address}`"))?;
     let only_owner = BucketChange { owner: change.owner.clone(), ..BucketChange::default() };
     if row.link.is_some() && change != only_owner {
-        let text = format!("bucket `{address}` is a link: change the bucket that it leads to");
+        let text = format!("bucket `{address}` is a link: update its source bucket instead");
         return Err(Error::new(ErrorCode::NotSupported, text).into());
     }
     let used = *tx.usage(BucketId(row.id), DirectoryId::ROOT)?;
@@ -127,7 +126,7 @@ pub(crate) fn update(tx: &mut Tx<'_>, address: &Address, by: &Caller, change: Bu
     Ok(Op::Bucket(read::bucket_info(volume, name, &row, &used, 0)))
 }
 
-/// Removes a bucket that has neither keys nor uploads.
+/// Deletes an empty bucket, together with its prefix ACLs, settings and queued events.
 pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, Stop> {
     let row = find_own_bucket(tx.view, address)?;
     let id = BucketId(row.id);
@@ -140,7 +139,7 @@ pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, Stop> {
         (usage.keys, "keys"),
         (usage.directories, "directories"),
         (usage.uploads, "multipart uploads"),
-        (usage.versions, "earlier versions and delete markers"),
+        (usage.versions, "noncurrent versions and delete markers"),
     ];
     if let Some((count, what)) = left.into_iter().find(|(count, _)| *count != 0) {
         let message = format!("bucket `{address}` still has {count} {what}");

@@ -1,5 +1,7 @@
-//! Links: names of buckets that lead to another bucket, in whatever volume. Who uses a link uses that bucket: its keys, rights, quotas and snapshots. What is done with the name
-//! itself (describe it, delete it, say who owns it) is done with the link.
+//! Bucket links: bucket names that point to a source bucket, possibly in another volume.
+//!
+//! An operation through a link uses the source bucket's keys, ACLs, quotas and snapshots. Operations on the name itself
+//! (describing it, deleting it, changing its owner) apply to the link.
 
 use ozone_common::name::{BucketName, VolumeName};
 use ozone_common::{Error, ErrorCode};
@@ -11,10 +13,10 @@ use crate::core::transaction::find_own_bucket;
 use crate::tables::bucket::BucketRow;
 use crate::tables::{bucket, corrupt};
 
-/// LIMIT: links one behind the other.
+/// LIMIT: maximum length of a chain of links.
 const CHAIN_MAX: usize = 16;
 
-/// Where a link leads.
+/// Returns the address that a link points to, or `None` if `row` is not a link.
 pub(crate) fn target(row: &BucketRow) -> Result<Option<Address>, Stop> {
     let Some(link) = &row.link else { return Ok(None) };
     let invalid = |error: Error| corrupt(bucket::TABLE, error);
@@ -24,10 +26,11 @@ pub(crate) fn target(row: &BucketRow) -> Result<Option<Address>, Stop> {
     }))
 }
 
-/// The bucket that a name leads to in the end, with its address where that is another.
+/// Follows links from `address` and returns the final bucket's row, with that bucket's address if a link was followed.
 ///
 /// # Errors
-/// `BucketNotFound`, `VolumeNotFound`; `LinkLoop` where it leads back to itself, or through too many others.
+/// - `BucketNotFound` or `VolumeNotFound` if a bucket or volume in the chain does not exist.
+/// - `LinkLoop` if the links form a loop or the chain is too long.
 pub(crate) fn follow(view: &dyn Read, address: &Address) -> Result<(Option<Address>, BucketRow), Stop> {
     let (mut row, mut at) = (find_own_bucket(view, address)?, None);
     for _ in 0..=CHAIN_MAX {
@@ -35,8 +38,7 @@ pub(crate) fn follow(view: &dyn Read, address: &Address) -> Result<(Option<Addre
         row = find_own_bucket(view, &next)?;
         at = Some(next);
     }
-    let text =
-        format!("bucket `{address}` is a link that leads back to itself, or through more than {CHAIN_MAX} others");
+    let text = format!("bucket link `{address}` forms a loop or a chain of more than {CHAIN_MAX} links");
     Err(Error::new(ErrorCode::LinkLoop, text).into())
 }
 
@@ -69,7 +71,7 @@ mod tests {
         let (real, link, chain) = (at("one", "real"), at("two", "link"), at("three", "chain"));
         let by = Caller { user: "alice".into(), ..Caller::default() };
         create(&mut world, real.clone(), None).unwrap();
-        // A link may be there before what it leads to.
+        // A link can be created before its source bucket.
         create(&mut world, chain.clone(), Some(link.clone())).unwrap();
         assert_eq!(make(&mut world, &chain, b"k"), Err(ErrorCode::VolumeNotFound));
         create(&mut world, link.clone(), Some(real.clone())).unwrap();
@@ -82,7 +84,7 @@ mod tests {
         assert_eq!(
             make(&mut world, &chain, b"l"),
             Err(ErrorCode::QuotaExceeded),
-            "the bucket's quota holds through links"
+            "the source bucket's quota must apply through links"
         );
         let snapshot = "monday".to_owned();
         let snapshot = Command::CreateSnapshot { address: chain.clone(), by: by.clone(), name: snapshot };
@@ -93,20 +95,23 @@ mod tests {
             assert_eq!(keys.len(), 1, "{address}");
             let info = read::info_bucket(&world.store, address, 0, 1).unwrap();
             assert_eq!((info.key_count, info.source.is_some()), (1, address != &real));
-            assert_eq!(info.address.unwrap().bucket, address.bucket.as_str(), "as it was asked for");
+            assert_eq!(info.address.unwrap().bucket, address.bucket.as_str(), "must report the requested name");
         }
         world.run(delete(link.clone(), b"k")).unwrap();
-        assert!(world.run(delete(real.clone(), b"k")).is_err(), "it was the same key");
+        assert!(world.run(delete(real.clone(), b"k")).is_err(), "the delete through the link removed this key");
         assert_eq!(invariants::check(&world.store).unwrap(), Vec::<String>::new());
 
-        // Deleting a link leaves the bucket alone; what led through it leads nowhere.
+        // Deleting a link does not affect its source bucket, but links that point to the deleted link now dangle.
         make(&mut world, &real, b"m").unwrap();
         world.run(Command::DeleteBucket { address: link.clone() }).unwrap();
         assert_eq!(make(&mut world, &chain, b"m"), Err(ErrorCode::BucketNotFound));
         create(&mut world, link.clone(), Some(chain.clone())).unwrap();
         assert_eq!(make(&mut world, &chain, b"m"), Err(ErrorCode::LinkLoop));
         world.apply(0);
-        assert!(read::info_bucket(&world.store, &chain, 0, 1).unwrap().source.is_some(), "a loop can be seen");
+        assert!(
+            read::info_bucket(&world.store, &chain, 0, 1).unwrap().source.is_some(),
+            "a link in a loop can still be described"
+        );
         for address in [link, chain] {
             world.run(Command::DeleteBucket { address }).unwrap();
         }

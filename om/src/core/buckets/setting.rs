@@ -1,4 +1,4 @@
-//! Settings of buckets: documents that S3 gateways write and use.
+//! Bucket settings, such as policies and CORS rules: documents that the OM stores for the S3 gateways.
 
 use std::ops::Bound;
 
@@ -13,7 +13,8 @@ use crate::core::transaction::{Tx, empty, find_bucket, find_own_bucket};
 use crate::core::{Stop, event};
 use crate::tables::setting;
 
-/// LIMIT: bytes of a setting. S3 bounds a policy by its length and the others by what is in them, which the gateway counts.
+/// LIMIT: maximum size of a setting in bytes. S3 limits a policy by its length, and other settings by their number of
+/// entries, which the gateway checks.
 pub(crate) const fn length_max(kind: SettingKind) -> usize {
     match kind {
         SettingKind::Policy => 20 << 10,
@@ -21,7 +22,7 @@ pub(crate) const fn length_max(kind: SettingKind) -> usize {
     }
 }
 
-/// Changes a setting, or takes it away.
+/// Stores a bucket setting, or deletes the setting if `document` is `None`.
 pub(crate) fn put(
     tx: &mut Tx<'_>,
     address: &Address,
@@ -32,7 +33,7 @@ pub(crate) fn put(
     let mut row = find_own_bucket(tx.view, address)?;
     by.require_owner(&row.owner, format_args!("bucket `{address}`"))?;
     if row.link.is_some() {
-        let text = format!("bucket `{address}` is a link: change the bucket that it leads to");
+        let text = format!("bucket `{address}` is a link: update its source bucket instead");
         return Err(Error::new(ErrorCode::NotSupported, text).into());
     }
     let key = setting::key(BucketId(row.id), kind).to_vec();
@@ -48,16 +49,17 @@ pub(crate) fn put(
     Ok(empty())
 }
 
-/// A setting.
+/// Returns one setting of a bucket.
 ///
 /// # Errors
-/// `BucketNotFound`, `VolumeNotFound`.
+/// `BucketNotFound` or `VolumeNotFound` if the bucket does not exist.
 pub(crate) fn get(view: &dyn Read, address: &Address, kind: SettingKind) -> Result<om::Setting, Stop> {
     let id = BucketId(find_bucket(view, address)?.id);
     Ok(om::Setting { kind: kind as i32, document: setting::get(view, id, kind)? })
 }
 
-/// Whose a bucket is; of a link, where it leads somewhere, that bucket's.
+/// Returns the owner of a bucket. For a link, returns the source bucket's owner, or the link's own owner if the link
+/// does not resolve.
 pub(crate) fn owner(view: &dyn Read, address: &Address) -> Result<String, Stop> {
     match find_bucket(view, address) {
         Ok(row) => Ok(row.owner),
@@ -66,7 +68,7 @@ pub(crate) fn owner(view: &dyn Read, address: &Address) -> Result<String, Stop> 
     }
 }
 
-/// All settings of a bucket.
+/// Returns all settings of a bucket.
 pub(crate) fn all(view: &dyn Read, bucket: BucketId) -> Result<Vec<om::Setting>, Stop> {
     let mut found = Vec::new();
     for entry in view.scan_prefix(setting::TABLE, &bucket.get().to_be_bytes(), Bound::Unbounded)? {
@@ -106,7 +108,7 @@ mod tests {
         };
         assert_eq!(revision(&mut world), (0, Vec::new()));
         world.run(put(&one, &alice, SettingKind::Cors, None)).unwrap();
-        assert_eq!(revision(&mut world), (0, Vec::new()), "nothing was set, nothing is new");
+        assert_eq!(revision(&mut world), (0, Vec::new()), "deleting an unset setting is not a change");
 
         world.run(put(&one, &alice, SettingKind::Cors, Some("c"))).unwrap();
         world.run(put(&two, &alice, SettingKind::Cors, Some(""))).unwrap();
@@ -129,6 +131,6 @@ mod tests {
             world.run(Command::DeleteBucket { address: address.clone() }).unwrap();
         }
         world.apply(0);
-        assert_eq!(invariants::check(&world.store).unwrap(), Vec::<String>::new(), "a later bucket never sees them");
+        assert_eq!(invariants::check(&world.store).unwrap(), Vec::<String>::new(), "settings must not be orphaned");
     }
 }

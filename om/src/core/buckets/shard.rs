@@ -1,7 +1,8 @@
-//! Shards: parts of the namespace that can each move to a group of their own one day. Today one group has all of them.
+//! Namespace shards: sets of buckets that are designed to be movable to separate groups. One group holds all shards.
 //!
-//! A bucket belongs to one shard for ever: its id names it, and every row below the bucket begins with that id. So a shard is one range of
-//! each of those tables. Volumes, names of buckets, grants and secrets belong to none.
+//! A bucket never changes its shard. The bucket ID contains the shard number, and the key of every row in the bucket
+//! starts with the bucket ID, so a shard is one contiguous range of each of these tables. Volumes, bucket names, grants
+//! and secrets belong to no shard.
 
 use ozone_common::id::BucketId;
 use ozone_common::{Error, ErrorCode};
@@ -12,46 +13,48 @@ use crate::core::Stop;
 use crate::core::transaction::Tx;
 use crate::tables::meta::{self, Fact};
 
-/// LIMIT: as many as the id of a bucket can name.
+/// LIMIT: maximum number of shards, which is the number that a bucket ID can encode.
 const SHARDS_MAX: u64 = 1 << 16;
 
-/// Which shards there are: 0 and those after it.
+/// The set of namespace shards, which are numbered consecutively from 0.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ShardMap {
     shards: u64,
 }
 
 impl ShardMap {
-    /// Reads it; a new namespace has one shard.
+    /// Reads the shard map. A new namespace has one shard.
     ///
     /// # Errors
-    /// Where the row cannot be read.
+    /// Fails if the row cannot be read.
     pub fn read(view: &dyn Read) -> ozone_kvstore::Result<Self> {
         Ok(Self { shards: meta::get(view, Fact::Shards)?.max(1) })
     }
 
-    /// Grows with every change, since shards are only ever added. Never 0.
+    /// Returns the map's version, which is never 0. The shard count serves as the version, because shards are never
+    /// removed.
     pub const fn version(self) -> u64 {
         self.shards
     }
 
-    /// The id of the bucket that command `sequence` makes. Buckets take turns.
+    /// Returns the ID for a bucket created by the command `sequence`. The sequence number selects the shard
+    /// round-robin.
     pub const fn new_bucket(self, sequence: u64) -> BucketId {
         BucketId::in_shard((sequence % self.shards) as u16, sequence)
     }
 
-    /// As clients get it.
+    /// Returns the map as a response for clients.
     pub fn describe(self) -> Op {
         Op::ShardMap(om::ShardMap { version: self.version(), shards: self.shards as u32 })
     }
 }
 
-/// Adds a shard, which new buckets use too.
+/// Adds a shard to the set in which new buckets are created.
 pub(crate) fn add(tx: &mut Tx<'_>) -> Result<Op, Stop> {
     let ShardMap { shards } = ShardMap::read(tx.view)?;
     if shards >= SHARDS_MAX {
         return Err(
-            Error::new(ErrorCode::InvalidArgument, format!("there are {shards} shards; that is the most")).into()
+            Error::new(ErrorCode::InvalidArgument, format!("cannot exceed the maximum of {shards} shards")).into()
         );
     }
     let map = ShardMap { shards: shards + 1 };

@@ -1,4 +1,4 @@
-//! Volumes.
+//! Commands that create, update and delete volumes.
 
 use ozone_common::acl::{Entry, Right, Scope, Subject};
 use ozone_common::name::{S3_VOLUME, VolumeName};
@@ -15,13 +15,13 @@ use crate::tables::acl::AclRow;
 use crate::tables::encode;
 use crate::tables::volume::{self, VolumeRow, VolumeUsageRow};
 
-/// Makes a volume.
+/// Creates a volume.
 pub(crate) fn create(tx: &mut Tx<'_>, name: &VolumeName, owner: &str, quota: Quota, tenant: bool) -> Result<Op, Stop> {
     if tenant {
         require_tenants(&tx.by, name)?;
     }
     if volume::get(tx.view, name.as_str())?.is_some() {
-        return Err(Error::new(ErrorCode::VolumeAlreadyExists, format!("volume `{name}` exists already")).into());
+        return Err(Error::new(ErrorCode::VolumeAlreadyExists, format!("volume `{name}` already exists")).into());
     }
     let row = VolumeRow { quota_buckets: quota.names, tenant, ..new(tx, name, owner) };
     put(tx, name, &row);
@@ -32,19 +32,19 @@ pub(crate) fn create(tx: &mut Tx<'_>, name: &VolumeName, owner: &str, quota: Quo
     Ok(Op::Volume(read::volume_info(name.as_str(), &row, &usage)))
 }
 
-/// Only admins say that a volume is a tenant's.
+/// Checks that the caller is an admin and that the volume is not the S3 volume, as required to change a tenant.
 fn require_tenants(by: &Caller, name: &VolumeName) -> Result<(), Error> {
     match (by.admin, name.as_str()) {
-        (_, S3_VOLUME) => Err(Error::invalid(format!("`{S3_VOLUME}` is the volume of those who belong to no tenant"))),
+        (_, S3_VOLUME) => Err(Error::invalid(format!("volume `{S3_VOLUME}` is reserved for users without a tenant"))),
         (false, _) => {
-            let text = format!("user `{}` may not change tenants: only admins do", by.user);
+            let text = format!("user `{}` may not change tenants: admin privileges are required", by.user);
             Err(Error::new(ErrorCode::PermissionDenied, text))
         }
         (true, _) => Ok(()),
     }
 }
 
-/// A volume without buckets. In that of S3 every user can make buckets.
+/// Returns the row of a new, empty volume. The ACL of the S3 volume allows every user to create buckets.
 pub(crate) fn new(tx: &Tx<'_>, name: &VolumeName, owner: &str) -> VolumeRow {
     let now_ms = tx.stamp.now_ms;
     let everybody = Entry {
@@ -56,18 +56,19 @@ pub(crate) fn new(tx: &Tx<'_>, name: &VolumeName, owner: &str) -> VolumeRow {
     VolumeRow { owner: owner.to_owned(), created_ms: now_ms, modified_ms: now_ms, acl, ..VolumeRow::default() }
 }
 
-/// Puts a volume's row.
+/// Writes a volume's row.
 pub(crate) fn put(tx: &mut Tx<'_>, name: &VolumeName, row: &VolumeRow) {
     tx.batch.put(volume::TABLE, volume::key(name.as_str()), encode(row));
 }
 
-/// Changes a volume's properties. The answer has what the volume takes only where it has a quota.
+/// Updates a volume's properties. The response includes the volume's usage only if the volume has a space quota.
 pub(crate) fn update(tx: &mut Tx<'_>, name: &VolumeName, by: &Caller, change: VolumeChange) -> Result<Op, Stop> {
     let mut row = volume::get(tx.view, name.as_str())?.ok_or_else(|| no_volume(name.as_str()))?;
     by.require_owner(&row.owner, format_args!("volume `{name}`"))?;
     if let Some(most) = change.quota_buckets {
         if most != 0 && most < row.bucket_count {
-            let text = format!("volume `{name}` has {} buckets; a quota of {most} is too small", row.bucket_count);
+            let text =
+                format!("volume `{name}` already has {} buckets; a quota of {most} is too small", row.bucket_count);
             return Err(Error::new(ErrorCode::QuotaExceeded, text).into());
         }
         row.quota_buckets = most;
@@ -80,7 +81,7 @@ pub(crate) fn update(tx: &mut Tx<'_>, name: &VolumeName, by: &Caller, change: Vo
         }
         row.tenant = is_tenant;
     }
-    // Counting all buckets takes long, and everybody waits for this.
+    // Sum the buckets' usage only when a quota is first set, because that is slow and blocks all other commands.
     let mut usage = match (volume::usage(tx.view, name.as_str())?, change.quota_bytes) {
         (None, Some(1..)) => quota::of_volume(tx.view, name.as_str())?,
         (limited, _) => limited.unwrap_or_default(),
@@ -95,7 +96,7 @@ pub(crate) fn update(tx: &mut Tx<'_>, name: &VolumeName, by: &Caller, change: Vo
             let used = usage.used;
             if used > quota {
                 let text =
-                    format!("volume `{name}` takes {used} bytes after replication; a quota of {quota} is too small");
+                    format!("volume `{name}` uses {used} bytes after replication; a quota of {quota} is too small");
                 return Err(Error::new(ErrorCode::QuotaExceeded, text).into());
             }
             usage.quota = quota;
@@ -110,7 +111,7 @@ pub(crate) fn update(tx: &mut Tx<'_>, name: &VolumeName, by: &Caller, change: Vo
     Ok(Op::Volume(read::volume_info(name.as_str(), &row, &usage)))
 }
 
-/// Removes an empty volume.
+/// Deletes an empty volume.
 pub(crate) fn delete(tx: &mut Tx<'_>, name: &VolumeName) -> Result<Op, Stop> {
     let row = volume::get(tx.view, name.as_str())?.ok_or_else(|| no_volume(name.as_str()))?;
     if row.bucket_count != 0 {
@@ -121,7 +122,7 @@ pub(crate) fn delete(tx: &mut Tx<'_>, name: &VolumeName) -> Result<Op, Stop> {
         .into());
     }
     if row.tenant {
-        let text = format!("volume `{name}` is that of a tenant: delete the tenant first");
+        let text = format!("volume `{name}` belongs to a tenant: delete the tenant first");
         return Err(Error::new(ErrorCode::TenantNotEmpty, text).into());
     }
     tx.batch.delete(volume::TABLE, volume::key(name.as_str()));

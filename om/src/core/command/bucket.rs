@@ -8,12 +8,12 @@ use ozone_proto::om::v1::SettingKind;
 use crate::tables::bucket::{BucketLockRow, Layout, Versioning};
 use crate::tables::key::Pair;
 
-/// A bucket by its names.
+/// The volume name and bucket name that identify a bucket.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Address {
-    /// Its volume.
+    /// The name of the bucket's volume.
     pub volume: VolumeName,
-    /// Its name.
+    /// The bucket's name.
     pub bucket: BucketName,
 }
 
@@ -23,84 +23,85 @@ impl std::fmt::Display for Address {
     }
 }
 
-/// Whether small values go into the commit.
+/// Controls whether a bucket stores small objects as inline values in the OM.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum InlinePolicy {
-    /// While the group has `min_replicas` members: one copy is never called three.
+    /// Inline values are allowed only while the OM group has at least `min_replicas` members, so that an inline value
+    /// never has fewer replicas than the key's replication requires.
     #[default]
     Auto,
-    /// The bucket asks for it.
+    /// Inline values are allowed regardless of the size of the OM group.
     Always,
-    /// Never.
+    /// Inline values are not allowed.
     Never,
 }
 
-/// What a new volume or bucket may hold; 0 = as much as there is.
+/// The quotas of a new volume or bucket. A value of 0 means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Quota {
-    /// After replication.
+    /// Maximum bytes after replication.
     pub bytes: u64,
-    /// Of what is in it.
+    /// Maximum number of buckets in a volume, or of keys and directories in a bucket.
     pub names: u64,
 }
 
-/// New properties of a volume; those not named stay.
+/// An update of a volume's properties. Fields that are `None` are left unchanged.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct VolumeChange {
-    /// Whose it is.
+    /// The new owner.
     pub owner: Option<String>,
-    /// Most bytes of its buckets after replication; 0 = no quota.
+    /// Maximum bytes after replication over all buckets, or 0 for no quota.
     pub quota_bytes: Option<u64>,
-    /// Most buckets; 0 = no quota.
+    /// Maximum number of buckets, or 0 for no quota.
     pub quota_buckets: Option<u64>,
-    /// Whether it is for the tenant of its name.
+    /// Whether the volume belongs to the tenant of the same name.
     pub tenant: Option<bool>,
 }
 
-/// New properties of a bucket; those not named stay.
+/// An update of a bucket's properties. Fields that are `None` are left unchanged.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct BucketChange {
-    /// Whose it is.
+    /// The new owner.
     pub owner: Option<String>,
-    /// Most bytes after replication; 0 = no quota.
+    /// Maximum bytes after replication, or 0 for no quota.
     pub quota_bytes: Option<u64>,
-    /// Most keys and directories; 0 = no quota.
+    /// Maximum number of keys and directories, or 0 for no quota.
     pub quota_names: Option<u64>,
-    /// What becomes of what keys were before.
+    /// The new versioning state.
     pub versioning: Option<Versioning>,
-    /// Its tags.
+    /// The new tags, which replace all existing tags.
     pub tags: Option<Vec<Pair>>,
-    /// Has object lock from now on, with this retention of new keys.
+    /// Enables object lock, with this default retention for new keys.
     pub lock: Option<BucketLockRow>,
 }
 
-/// See [`Command::CreateBucket`](super::Command::CreateBucket).
+/// Arguments of [`Command::CreateBucket`](super::Command::CreateBucket).
 #[derive(Clone, Debug)]
 pub struct CreateBucket {
-    /// Its names.
+    /// The new bucket's volume and name.
     pub address: Address,
-    /// Whose it is.
+    /// The user who owns the bucket.
     pub owner: String,
-    /// Copies of its blocks.
+    /// The default replication of the bucket's keys.
     pub replication: Replication,
-    /// Whether writes may be answered from page caches.
+    /// Whether datanodes may acknowledge writes from the page cache, without `fdatasync`.
     pub memory_durability: bool,
-    /// About inline values.
+    /// Whether small objects are stored as inline values.
     pub inline: InlinePolicy,
-    /// How keys are kept.
+    /// The bucket layout.
     pub layout: Layout,
-    /// It is a link, and leads there.
+    /// The source bucket, if the new bucket is a link.
     pub source: Option<Address>,
-    /// What it may hold; its names are keys and directories.
+    /// The bucket's quotas. The name quota limits the number of keys and directories.
     pub quota: Quota,
-    /// Has object lock, and so keeps versions.
+    /// The object lock configuration. Setting it also enables versioning.
     pub lock: Option<BucketLockRow>,
-    /// Make the volume too where it is absent.
+    /// Whether to create the volume if it does not exist.
     pub create_volume: bool,
-    /// Members of the group now.
+    /// The current number of members in the OM group.
     pub members: u32,
-    /// Settings that it has from the start.
+    /// The bucket's initial settings.
     pub settings: Vec<(SettingKind, Bytes)>,
-    /// Its tags, sorted by name.
+    /// The bucket's tags, sorted by name.
     pub tags: Vec<Pair>,
 }

@@ -6,113 +6,113 @@ use ozone_common::name::KeyName;
 
 use super::{Address, Conditions, Data, Facts};
 
-/// See [`Command::Rename`](super::Command::Rename).
+/// Arguments of [`Command::Rename`](super::Command::Rename).
 #[derive(Clone, Debug)]
 pub struct Rename {
-    /// The bucket.
+    /// The bucket that contains both paths.
     pub address: Address,
-    /// What is there.
+    /// The source path.
     pub from: KeyName,
-    /// Where it is to be. The directory of that is there.
+    /// The destination path. Its parent directory must exist.
     pub to: KeyName,
-    /// In the place of a file, or of an empty directory, that is there.
+    /// Whether to replace a file or empty directory at the destination.
     pub replace: bool,
-    /// Whether a directory is no answer to `from`.
+    /// Whether to treat a directory at `from` as not found.
     pub key_only: bool,
-    /// Judged now, of what is at `from`.
+    /// Preconditions on the source, checked when the command executes.
     pub if_from: Conditions,
-    /// And of what is at `to`.
+    /// Preconditions on the destination, checked when the command executes.
     pub if_to: Conditions,
-    /// Names it across sessions; 0 = nothing does.
+    /// An ID that identifies retries of this rename across RPC sessions, or 0 for none.
     pub call: u64,
 }
 
 impl Rename {
-    /// One that depends on nothing but what is there.
+    /// Creates a rename without preconditions or a call ID.
     pub fn plain(address: Address, from: KeyName, to: KeyName, replace: bool) -> Self {
         let (if_from, if_to) = Default::default();
         Self { address, from, to, replace, key_only: false, if_from, if_to, call: 0 }
     }
 }
 
-/// See [`Command::SetAttributes`](super::Command::SetAttributes). What is `None` stays.
+/// Arguments of [`Command::SetAttributes`](super::Command::SetAttributes). Fields that are `None` are left unchanged.
 #[derive(Clone, Debug)]
 pub struct SetAttributes {
-    /// Its bucket.
+    /// The bucket that contains the path.
     pub address: Address,
-    /// The key or directory.
+    /// The path of the key or directory.
     pub path: KeyName,
-    /// Permission bits.
+    /// The POSIX permission bits.
     pub mode: Option<u32>,
-    /// User.
+    /// The owning user.
     pub owner: Option<String>,
-    /// Group.
+    /// The owning group.
     pub group: Option<String>,
-    /// UTC.
+    /// The modification time, in milliseconds since the Unix epoch.
     pub modified_ms: Option<u64>,
-    /// UTC.
+    /// The access time, in milliseconds since the Unix epoch.
     pub accessed_ms: Option<u64>,
     /// Extended attributes to add or replace.
     pub extended: Vec<(String, Bytes)>,
-    /// Those to remove.
+    /// The names of extended attributes to remove.
     pub removed: Vec<String>,
 }
 
-/// What a file is opened for.
+/// How a file is opened for writing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OpenMode {
-    /// To be made.
+    /// Creates a new file, and fails if the path exists.
     Create,
-    /// To be made, in the place of what is there.
+    /// Creates a new file, replacing any existing file.
     Overwrite,
-    /// To be appended to.
+    /// Appends to an existing file.
     Append,
 }
 
-/// See [`Command::OpenFile`](super::Command::OpenFile).
+/// Arguments of [`Command::OpenFile`](super::Command::OpenFile).
 #[derive(Clone, Debug)]
 pub struct OpenFile {
-    /// The bucket.
+    /// The bucket that contains the file.
     pub address: Address,
-    /// The file.
+    /// The file's path.
     pub path: KeyName,
-    /// Who writes.
+    /// The name of the writer that will hold the lease.
     pub holder: String,
-    /// What for.
+    /// Whether to create, overwrite or append.
     pub mode: OpenMode,
-    /// What else belongs to a new one; no etag.
+    /// The metadata of a new file, without an ETag.
     pub facts: Facts,
-    /// The directory of a new one has to be there.
+    /// Whether the parent directory of a new file must already exist.
     pub only_last: bool,
-    /// Names it across sessions; 0 = nothing does.
+    /// An ID that identifies retries of this call across RPC sessions, or 0 for none.
     pub call: u64,
 }
 
-/// See [`Command::SyncFile`](super::Command::SyncFile).
+/// Arguments of [`Command::SyncFile`](super::Command::SyncFile).
 #[derive(Clone, Debug)]
 pub struct SyncFile {
-    /// The writer: holder of the grants.
+    /// The client that holds the grants for the blocks.
     pub holder: ClientId,
-    /// The bucket.
+    /// The bucket that contains the file.
     pub address: Address,
-    /// The file's.
+    /// The ID of the file's lease.
     pub lease: u64,
-    /// Where the bytes go.
+    /// The offset in the file at which the data starts.
     pub offset: u64,
-    /// Bytes.
+    /// The length of the data in bytes.
     pub length: u64,
-    /// The bytes.
+    /// The blocks or inline value to add.
     pub data: Data,
-    /// The lease ends.
+    /// Whether to close the file and end its lease.
     pub close: bool,
-    /// They take the place of what the file has.
+    /// Whether the data replaces the file's entire content.
     pub anew: bool,
-    /// Or of so many of its last blocks.
+    /// The number of blocks at the end of the file that the data replaces.
     pub replaces: usize,
-    /// Refused once the file was resumed in a later one; 0 = never.
+    /// The writer's epoch. The sync is rejected if the file was resumed with a higher epoch. 0 skips this check.
     pub epoch: u64,
-    /// Names the concat that ends with this close, so that a repeat is refused; 0 = none.
+    /// The ID of the concat that ends with this close, or 0 for none. A retry with the same ID is rejected.
     pub concat: u64,
-    /// Members of the group now.
+    /// The current number of members in the OM group.
     pub members: u32,
 }

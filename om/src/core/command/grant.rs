@@ -5,19 +5,19 @@ use ozone_common::replication::Replication;
 
 use crate::tables::grant::GrantRange;
 
-/// See [`Command::AcquireGrant`](super::Command::AcquireGrant).
+/// Arguments of [`Command::AcquireGrant`](super::Command::AcquireGrant).
 #[derive(Clone, Debug)]
 pub struct AcquireGrant {
-    /// The writer.
+    /// The client that will hold the grant.
     pub holder: ClientId,
-    /// Copies.
+    /// The replication of the granted blocks.
     pub replication: Replication,
-    /// Bytes per block.
+    /// Maximum length of each block in bytes.
     pub max_block_length: u64,
-    /// Blocks that no grant had before.
+    /// Ranges of block IDs that have never been granted before.
     pub ranges: Vec<GrantRange>,
-    /// From now on.
+    /// The grant's TTL in milliseconds, measured from this command.
     pub life_ms: u64,
-    /// Fewest replicas with which a block may be committed.
+    /// Minimum number of replicas with which a block may be committed.
     pub min_replicas: u32,
 }

@@ -2,57 +2,57 @@
 
 use ozone_common::{Error, ErrorCode};
 
-/// Who asks.
+/// The user on whose behalf a command runs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Caller {
-    /// The user; none = nobody's.
+    /// The user's name, or empty for an anonymous request.
     pub user: String,
-    /// Groups of that user.
+    /// The groups that the user belongs to.
     pub groups: Vec<String>,
-    /// Whether that is an admin.
+    /// Whether the user is an admin.
     pub admin: bool,
-    /// A gateway judged what they do by the rules of S3, and these allow it.
+    /// Whether a gateway has already authorized the request under S3's access rules.
     pub judged: bool,
 }
 
 impl Caller {
-    /// Lets an admin pass, and the owner, and whom the rules of S3 let do it.
+    /// Checks that the caller is an admin, is `owner`, or was authorized by an S3 gateway.
     ///
     /// # Errors
-    /// `PermissionDenied`.
+    /// `PermissionDenied` otherwise. The message names `resource`.
     pub fn require_owner(&self, owner: &str, what: impl std::fmt::Display) -> Result<(), Error> {
         if self.admin || self.judged || !self.user.is_empty() && self.user == owner {
             return Ok(());
         }
-        let text = format!("user `{}` may not change {what}: it belongs to `{owner}`", self.user);
+        let text = format!("user `{}` may not change {what}: it is owned by `{owner}`", self.user);
         Err(Error::new(ErrorCode::PermissionDenied, text))
     }
 }
 
-/// A change of what a user or group has.
+/// A change to the policies of a user or group, or to the members of a group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum IdentityChange {
-    /// They are given a policy,
+    /// Attaches the named policy to the user or group.
     Attach(String),
-    /// or it is taken from them.
+    /// Detaches the named policy from the user or group.
     Detach(String),
-    /// A user comes into the group,
+    /// Adds the named user to the group.
     AddUser(String),
-    /// or leaves it.
+    /// Removes the named user from the group.
     RemoveUser(String),
 }
 
-/// A change of a tenant's user.
+/// A change to a user of a tenant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TenantChange {
-    /// They become one, with a new secret.
+    /// Adds the user to the tenant and creates a new secret.
     Assign,
-    /// They are none any more.
+    /// Removes the user from the tenant.
     Revoke,
-    /// Their secret is answered, and made where there is none.
+    /// Returns the user's secret, creating one if the user has none.
     Secret,
-    /// They get this one.
+    /// Sets the user's secret to this value.
     SetSecret(String),
-    /// What they are to the tenant (`IdentityRow::role`).
+    /// Sets the user's role in the tenant (see `IdentityRow::role`).
     Role(u32),
 }

@@ -12,136 +12,136 @@ use crate::tables::event::What;
 use crate::tables::key::{AttributesRow, ChecksumRow, MetaRow, Pair};
 use crate::tables::version::VersionId;
 
-/// What must hold of the key that is there.
+/// Preconditions on the existing key, which must hold for a command to succeed.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Conditions {
-    /// There is none.
+    /// The key must not exist.
     pub if_absent: bool,
-    /// There is one.
+    /// The key must exist.
     pub if_present: bool,
-    /// Its etag is this: MD5 and number of parts.
+    /// The key must have this ETag, given as MD5 and part count.
     pub if_match: Option<(Bytes, u32)>,
-    /// The key must not have this etag; there may be none.
+    /// The key must either not exist or have an ETag other than this one.
     pub unless: Option<(Bytes, u32)>,
-    /// Its generation is this; 0 = any.
+    /// The key must have this generation. 0 skips this check.
     pub if_generation: u64,
 }
 
-/// What belongs to an object besides its bytes, as rows hold it.
+/// An object's metadata, in the form in which rows store it.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Facts {
-    /// MD5; empty where there is none.
+    /// The MD5 of the ETag, or empty if the object has no ETag.
     pub etag_md5: Bytes,
-    /// N of the suffix.
+    /// The part count in the ETag's `-N` suffix, or 0 for no suffix.
     pub etag_parts: u32,
-    /// As the client named it.
+    /// The checksum that the client supplied.
     pub checksum: Option<ChecksumRow>,
-    /// A known content type.
+    /// The number of a well-known content type in `CONTENT_TYPES`, counted from 1, or 0 for any other type.
     pub content_type: u32,
     /// Headers and user metadata.
     pub meta: Option<MetaRow>,
-    /// What only filesystems know.
+    /// Filesystem attributes, such as the mode and group.
     pub attributes: Option<AttributesRow>,
-    /// How its bytes are kept, where not as its bucket says.
+    /// The object's replication, if it overrides the bucket's.
     pub replication: Option<Replication>,
 }
 
-/// Where an object's bytes are.
+/// An object's data: either references to blocks or an inline value.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Data {
-    /// In blocks of the writer's grants.
+    /// The data is stored in blocks from the writer's grants.
     Blocks {
-        /// In order.
+        /// The blocks, in the order of the object's bytes.
         blocks: Vec<Block>,
-        /// Where they come from.
+        /// The grants that contain the blocks.
         grants: Vec<GrantId>,
     },
-    /// Here.
+    /// The data is part of the command and is stored in the OM.
     Inline(Bytes),
 }
 
-/// See [`Command::CommitKey`](super::Command::CommitKey).
+/// Arguments of [`Command::CommitKey`](super::Command::CommitKey).
 #[derive(Clone, Debug)]
 pub struct CommitKey {
-    /// The writer: holder of the grants.
+    /// The client that holds the grants for the blocks.
     pub holder: ClientId,
-    /// Whose key it is.
+    /// The user who owns the key.
     pub owner: String,
-    /// The bucket.
+    /// The bucket that contains the key.
     pub address: Address,
-    /// Id of the bucket that the bytes were written for; `None` = whichever has the name.
+    /// The ID of the bucket for which the data was written. `None` accepts any bucket at `address`.
     pub bucket: Option<BucketId>,
-    /// The key.
+    /// The key's name.
     pub key: KeyName,
-    /// Bytes.
+    /// The length of the data in bytes.
     pub length: u64,
-    /// What else.
+    /// The object's metadata.
     pub facts: Facts,
-    /// The bytes.
+    /// The object's blocks or inline value.
     pub data: Data,
-    /// Whether they go behind those that the key has.
+    /// Whether to append the data to the existing key instead of replacing the key.
     pub append: bool,
-    /// How the key comes about.
+    /// The event type to report in bucket notifications.
     pub event: What,
-    /// Judged now.
+    /// Preconditions, checked when the command executes.
     pub conditions: Conditions,
-    /// Members of the group now.
+    /// The current number of members in the OM group.
     pub members: u32,
 }
 
-/// A key, or a version of it.
+/// A key name with an optional version ID.
 pub type Named = (KeyName, Option<VersionId>);
 
-/// See [`Command::DeleteKey`](super::Command::DeleteKey).
+/// Arguments of [`Command::DeleteKey`](super::Command::DeleteKey).
 #[derive(Clone, Debug)]
 pub struct DeleteKey {
-    /// Its bucket.
+    /// The bucket that contains the key.
     pub address: Address,
-    /// The key.
+    /// The key's name.
     pub key: KeyName,
-    /// This version of it, for good.
+    /// The version to delete permanently, or `None` to delete the current key.
     pub version: Option<VersionId>,
-    /// Judged now, where no version is named.
+    /// Preconditions on the key, or on the version if one is given. They are checked when the command executes.
     pub conditions: Conditions,
-    /// Whether the key's absence is an error.
+    /// Whether to fail if the key does not exist.
     pub must_exist: bool,
-    /// Retentions that can be passed by are.
+    /// Whether to bypass governance-mode retention.
     pub bypass: bool,
 }
 
-/// See [`Command::SetMeta`](super::Command::SetMeta).
+/// Arguments of [`Command::SetMeta`](super::Command::SetMeta).
 #[derive(Clone, Debug)]
 pub struct SetMeta {
-    /// Its bucket.
+    /// The bucket that contains the key.
     pub address: Address,
-    /// The key.
+    /// The key's name.
     pub key: KeyName,
-    /// This version of it; `None` = the latest.
+    /// The version to update, or `None` for the latest.
     pub version: Option<VersionId>,
-    /// `KeyChanged` where it has another; 0 = any.
+    /// The command fails with `KeyChanged` unless the key has this generation. 0 skips this check.
     pub if_generation: u64,
-    /// What.
+    /// The change to apply.
     pub change: MetaChange,
 }
 
-/// What belongs to a version of a key, and changes without it.
+/// A change to the metadata of a key version. Such a change does not create a new version.
 #[derive(Clone, Debug)]
 pub enum MetaChange {
-    /// All its tags, sorted by name.
+    /// Replaces all tags. The new tags are sorted by name.
     Tags(Vec<Pair>),
-    /// Its S3 ACL.
+    /// Replaces the S3 ACL.
     S3Acl(S3Acl),
-    /// Its lock.
+    /// Updates the object lock.
     Lock(LockChange),
 }
 
-/// What is `None` stays.
+/// An update of a version's object lock. Fields that are `None` are left unchanged.
 #[derive(Clone, Copy, Debug)]
 pub struct LockChange {
-    /// Mode and end of its retention.
+    /// The retention mode, and the end of the retention in milliseconds since the Unix epoch.
     pub retention: Option<(u32, u64)>,
-    /// Its legal hold.
+    /// Whether a legal hold is in place.
     pub held: Option<bool>,
-    /// A retention that can be passed by is.
+    /// Whether to bypass governance-mode retention.
     pub bypass: bool,
 }

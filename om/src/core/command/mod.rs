@@ -1,4 +1,7 @@
-//! Settled requests: names parsed, identity known, time, ids and random bytes drawn.
+//! The commands of the OM's state machine.
+//!
+//! A command is a fully resolved request: its names are parsed, its caller is authenticated, and any times, IDs and
+//! random bytes are already chosen.
 
 mod bucket;
 mod file;
@@ -31,212 +34,212 @@ use crate::tables::lifecycle::PassRow;
 use crate::tables::upload::UploadId;
 pub use crate::tables::version::VersionId;
 
-/// A change.
+/// An operation that modifies the OM's state.
 #[derive(Clone, Debug)]
 pub enum Command {
     /// Moves deadlines that are in the future back to the present.
     RepairTimes(super::maintenance::time_repair::TimeRepair),
-    /// Makes a volume.
+    /// Creates a volume.
     CreateVolume {
-        /// Its name.
+        /// The volume's name.
         volume: VolumeName,
-        /// Whose it is.
+        /// The user who owns the volume.
         owner: String,
-        /// What it may hold; its names are buckets.
+        /// The volume's quotas. The name quota limits the number of buckets.
         quota: Quota,
-        /// Whether it is for the tenant of its name.
+        /// Whether the volume belongs to the tenant of the same name.
         tenant: bool,
     },
-    /// Removes an empty volume.
+    /// Deletes an empty volume.
     DeleteVolume {
-        /// Its name.
+        /// The volume's name.
         volume: VolumeName,
     },
-    /// Changes a volume's properties.
+    /// Updates a volume's properties.
     UpdateVolume {
-        /// Which.
+        /// The volume's name.
         volume: VolumeName,
-        /// Who asks.
+        /// The user who requests the update.
         by: Caller,
-        /// What changes.
+        /// The properties to update.
         change: VolumeChange,
     },
-    /// Makes a bucket.
+    /// Creates a bucket.
     CreateBucket(CreateBucket),
-    /// Changes a bucket's properties.
+    /// Updates a bucket's properties.
     UpdateBucket {
-        /// Which.
+        /// The bucket to update.
         address: Address,
-        /// Who asks.
+        /// The user who requests the update.
         by: Caller,
-        /// What changes.
+        /// The properties to update.
         change: BucketChange,
     },
-    /// Removes an empty bucket.
+    /// Deletes an empty bucket.
     DeleteBucket {
-        /// Which.
+        /// The bucket to delete.
         address: Address,
     },
-    /// Changes a setting of a bucket.
+    /// Stores or deletes a bucket setting.
     PutSetting {
-        /// Which.
+        /// The bucket to update.
         address: Address,
-        /// Who asks.
+        /// The user who requests the update.
         by: Caller,
-        /// Which setting.
+        /// The kind of setting.
         kind: SettingKind,
-        /// How it is to be; `None` = not set.
+        /// The new document, or `None` to delete the setting.
         document: Option<Bytes>,
     },
-    /// Makes a grant.
+    /// Creates a grant.
     AcquireGrant(AcquireGrant),
-    /// Lets a grant live on.
+    /// Extends a grant's TTL.
     RenewGrant {
-        /// Who asks.
+        /// The client that holds the grant.
         holder: ClientId,
-        /// Which.
+        /// The grant to renew.
         grant: GrantId,
-        /// From now on.
+        /// The new TTL in milliseconds, measured from this command.
         life_ms: u64,
     },
-    /// Ends a grant; ids not committed are freed.
+    /// Ends a grant and frees its uncommitted block IDs.
     ReleaseGrant {
-        /// Who asks.
+        /// The client that holds the grant.
         holder: ClientId,
-        /// Which.
+        /// The grant to release.
         grant: GrantId,
     },
-    /// Takes note of a container's higher epoch.
+    /// Records in a grant that a container's epoch has increased.
     RecordEpoch {
-        /// Who reported.
+        /// The client that reported the failed write.
         holder: ClientId,
-        /// Its grant.
+        /// The client's grant.
         grant: GrantId,
         /// The container that lost replicas.
         container: ContainerId,
-        /// Its epoch, as the SCM logged it.
+        /// The container's new epoch, as logged by the SCM.
         epoch: u32,
     },
-    /// Ends grants whose time is over.
+    /// Ends grants that have expired.
     ExpireGrants {
-        /// Candidates; those renewed meanwhile stay.
+        /// The candidates for expiry. A grant that was renewed in the meantime is kept.
         grants: Vec<GrantId>,
     },
-    /// Makes or replaces a key.
+    /// Creates or replaces a key, or appends to one.
     CommitKey(CommitKey),
-    /// Removes a key.
+    /// Deletes a key or one of its versions.
     DeleteKey(DeleteKey),
-    /// Removes keys.
+    /// Deletes several keys or versions.
     DeleteKeys {
-        /// Their bucket.
+        /// The bucket that contains the keys.
         address: Address,
-        /// The keys, or what is wrong with them.
+        /// The keys to delete. An invalid key is represented by its validation error.
         keys: Vec<Result<Named, Error>>,
-        /// Retentions that can be passed by are.
+        /// Whether to bypass governance-mode retention.
         bypass: bool,
     },
-    /// Begins a multipart upload.
+    /// Starts a multipart upload.
     InitiateUpload(InitiateUpload),
-    /// Makes or replaces a part.
+    /// Creates or replaces a part of a multipart upload.
     CommitPart(CommitPart),
-    /// Joins parts to a key.
+    /// Completes a multipart upload by combining its parts into a key.
     CompleteUpload(CompleteUpload),
-    /// Ends an upload; its parts are freed.
+    /// Aborts a multipart upload and frees its parts.
     AbortUpload {
-        /// Its bucket.
+        /// The bucket that contains the upload.
         address: Address,
-        /// Its key.
+        /// The key that was being uploaded.
         key: KeyName,
-        /// Which.
+        /// The upload to abort.
         upload: UploadId,
     },
-    /// Answers a user's secret.
+    /// Returns a user's S3 secret.
     GetSecret {
-        /// Whose.
+        /// The user who owns the secret.
         user: String,
-        /// Make one where there is none.
+        /// Whether to create a secret if the user has none.
         create: bool,
-        /// What it would be.
+        /// The random secret to store if one is created.
         fresh: String,
     },
-    /// Makes a further access key.
+    /// Creates an additional access key for a user.
     CreateAccessKey {
-        /// Whose.
+        /// The user who owns the access key.
         user: String,
-        /// What it is.
+        /// The new access key.
         access_key: String,
-        /// Its secret.
+        /// The random secret for the new access key.
         fresh: String,
     },
-    /// Removes a user's secrets.
+    /// Revokes one or all of a user's secrets.
     RevokeSecret {
-        /// Whose.
+        /// The user who owns the secrets.
         user: String,
-        /// Only that of this key; empty: all.
+        /// The access key whose secret is revoked. If empty, all of the user's secrets are revoked.
         access_key: String,
     },
     /// Issues, renews or cancels a delegation token.
     Token(TokenChange),
-    /// Makes, replaces or removes a policy of users and groups.
+    /// Creates, replaces or deletes an identity policy.
     PutPolicy {
-        /// Its name.
+        /// The policy's name.
         name: String,
-        /// What it says; none: it goes.
+        /// The policy document, or `None` to delete the policy.
         document: Option<String>,
     },
-    /// Changes what a user or group has.
+    /// Changes the policies of a user or group, or the members of a group.
     ChangeIdentity {
-        /// Which of them.
+        /// Whether `name` is a user or a group.
         kind: Kind,
-        /// Who.
+        /// The name of the user or group.
         name: String,
-        /// How.
+        /// The change to apply.
         change: IdentityChange,
     },
-    /// Changes who belongs to a tenant, or a secret there.
+    /// Changes a user's membership, role or secret in a tenant.
     ChangeTenantUser {
-        /// The tenant.
+        /// The tenant's name.
         tenant: VolumeName,
-        /// The user, without the tenant's name.
+        /// The user's name, without the tenant prefix.
         user: String,
-        /// How.
+        /// The change to apply.
         change: TenantChange,
-        /// What a new secret would be.
+        /// The random secret to store if the change creates one.
         fresh: String,
     },
-    /// The SCM has the blocks of these rows of `deleted`.
+    /// Removes a range of rows from `deleted` after the SCM has accepted their blocks for deletion.
     Purged {
-        /// The first sequence.
+        /// The sequence number of the first row.
         from: u64,
-        /// The last.
+        /// The sequence number of the last row, inclusive.
         through: u64,
     },
     /// Moves blocks that are still being read from these rows of `deleted` to the end of the queue.
     DeferDeletes {
-        /// The first sequence.
+        /// The sequence number of the first row.
         from: u64,
-        /// The last sequence.
+        /// The sequence number of the last row, inclusive.
         through: u64,
-        /// Block ids in ascending order.
+        /// The IDs of the blocks to defer, in ascending order.
         blocks: Vec<u64>,
     },
-    /// Moves the blocks of parts of the first upload in `deleted_parts` to `deleted`.
+    /// Moves the blocks of the first upload in `deleted_parts` to `deleted`.
     ReclaimParts {
-        /// So many parts at most.
+        /// Maximum number of parts to process.
         limit: usize,
     },
-    /// Ends what expired in a bucket, from where a pass over it is.
+    /// Continues a lifecycle pass over a bucket and deletes the expired entries.
     Expire {
-        /// Which.
+        /// The bucket to scan.
         bucket: BucketId,
-        /// How far it is.
+        /// The progress of the pass so far.
         pass: PassRow,
     },
-    /// Events of a bucket up to this row were told.
+    /// Removes delivered events from a bucket's event queue.
     EventsTold {
-        /// Which.
+        /// The bucket whose events were delivered.
         bucket: BucketId,
-        /// The last row's key.
+        /// The row key of the last delivered event.
         through: Bytes,
     },
     /// Advances the OM's timeline.
@@ -246,139 +249,139 @@ pub enum Command {
     },
     /// Continues with the current state although the SCM has seen a later one.
     AcceptRollback {
-        /// The mark of the OM that the SCM holds.
+        /// The OM's high-water mark as stored by the SCM.
         lost: ozone_consensus::timeline::Mark,
-        /// The sequence number with which the OM continues; above any that the lost history issued.
+        /// The sequence number with which the OM continues. It is higher than any issued in the lost history.
         next_sequence: u64,
     },
     /// Adds a shard for new buckets.
     AddShard,
-    /// Replaces a key's tags or S3 ACL, or changes its lock.
+    /// Replaces a key's tags or S3 ACL, or changes its object lock.
     SetMeta(SetMeta),
-    /// Changes a list of rights.
+    /// Changes a native ACL.
     ChangeAcl {
-        /// Whose.
+        /// The volume, bucket, prefix or key whose ACL changes.
         object: Object,
-        /// How.
+        /// The change to apply.
         change: AclChange,
     },
-    /// Makes a directory and those above it.
+    /// Creates a directory and its missing ancestors.
     CreateDirectory {
-        /// Its bucket.
+        /// The bucket in which to create the directory.
         address: Address,
-        /// Its path.
+        /// The directory's path.
         path: KeyName,
-        /// Of those that are made.
+        /// The filesystem attributes of the new directory.
         attributes: Option<AttributesRow>,
-        /// The one above has to be there.
+        /// Whether the parent directory must already exist.
         only_last: bool,
     },
-    /// Changes a directory's properties.
+    /// Updates a directory's properties.
     UpdateDirectory(UpdateDirectory),
-    /// Gives a key or a directory another path.
+    /// Moves a key or directory to another path in its bucket.
     Rename(Rename),
-    /// Removes a file, or a directory.
+    /// Deletes a file or directory.
     DeletePath {
-        /// Its bucket.
+        /// The bucket that contains the path.
         address: Address,
-        /// Its path.
+        /// The path to delete.
         path: KeyName,
-        /// With all that is in it.
+        /// Whether to delete a non-empty directory with all its contents.
         recursive: bool,
-        /// Into the caller's trash, where the bucket has directories.
+        /// Whether to move the entry to the caller's trash instead. Ignored unless the bucket is an FSO bucket.
         to_trash: bool,
-        /// Only a closed file of this generation; 0 = no condition.
+        /// If not 0, the path must be a closed file of this generation.
         if_closed_at: u64,
     },
-    /// Changes what only filesystems know.
+    /// Updates the filesystem attributes of a key or directory.
     SetAttributes(SetAttributes),
-    /// Makes a file that is written to, or takes one to append.
+    /// Creates a file for writing, or opens an existing file for appending.
     OpenFile(OpenFile),
-    /// Adds bytes to an open file.
+    /// Adds data to an open file, and optionally closes the file.
     SyncFile(SyncFile),
-    /// Tells how far an open file is, and keeps earlier gateways from adding to it.
+    /// Returns the current state of an open file, and blocks further syncs from the writer's previous gateways.
     ResumeFile {
-        /// The bucket.
+        /// The bucket that contains the file.
         address: Address,
-        /// The file's.
+        /// The ID of the file's lease.
         lease: u64,
-        /// Whose it has to be.
+        /// The writer that must hold the lease.
         holder: String,
-        /// Syncs of earlier ones are refused from now on.
+        /// The new epoch. Syncs with a lower epoch are rejected from now on.
         epoch: u64,
     },
-    /// Closes an open file.
+    /// Closes an open file, regardless of which writer holds its lease.
     RecoverLease {
-        /// Its bucket.
+        /// The bucket that contains the file.
         address: Address,
-        /// Its path.
+        /// The file's path.
         path: KeyName,
     },
-    /// A writer was heard of.
+    /// Renews the leases of all files that a writer has open.
     RenewLease {
-        /// Which.
+        /// The writer's name.
         holder: String,
     },
-    /// Closes files of silent writers.
+    /// Closes files whose writers have stopped renewing their leases.
     ExpireLeases {
-        /// Bucket and lease of candidates; those heard of meanwhile stay open.
+        /// The bucket and lease ID of each candidate. A file whose lease was renewed in the meantime stays open.
         files: Vec<(BucketId, u64)>,
-        /// For so long.
+        /// How long a writer must have been idle, in milliseconds.
         silent_ms: u64,
     },
-    /// Makes a snapshot of a bucket, or of a directory: then its name is `DIR/NAME`, here and below.
+    /// Creates a snapshot of a bucket or directory. In all snapshot commands, a directory snapshot is named `DIR/NAME`.
     CreateSnapshot {
-        /// Its bucket.
+        /// The bucket to snapshot, or the bucket that contains the directory.
         address: Address,
-        /// Who asks.
+        /// The user who requests the snapshot.
         by: Caller,
-        /// Its name.
+        /// The snapshot's name.
         name: String,
     },
-    /// Gives a snapshot up.
+    /// Deletes a snapshot.
     DeleteSnapshot {
-        /// Its bucket.
+        /// The snapshot's bucket.
         address: Address,
-        /// Who asks.
+        /// The user who requests the delete.
         by: Caller,
-        /// Its name.
+        /// The snapshot's name.
         name: String,
     },
-    /// Gives a snapshot another name.
+    /// Renames a snapshot.
     RenameSnapshot {
-        /// Its bucket.
+        /// The snapshot's bucket.
         address: Address,
-        /// Who asks.
+        /// The user who requests the rename.
         by: Caller,
-        /// Its name.
+        /// The snapshot's current name.
         name: String,
-        /// The new one, without the directory.
+        /// The new name, without the directory.
         to: String,
     },
-    /// Frees what only the first snapshot in `deleted_snapshot` showed.
+    /// Frees the rows that only the first snapshot in `deleted_snapshot` retained.
     ReclaimSnapshot {
-        /// So many changes at most.
+        /// Maximum number of change journal entries to process.
         limit: usize,
     },
     /// Frees entries of the first directory in `deleted_directory`.
     ReclaimDirectory {
-        /// So many at most.
+        /// Maximum number of entries to free.
         limit: usize,
     },
 }
 
-/// A change, with who makes it and what that needs.
+/// A command together with its caller and the permissions that it requires.
 #[derive(Clone, Debug)]
 pub struct Change {
-    /// Who.
+    /// The user on whose behalf the command runs.
     pub by: Caller,
-    /// Rights, judged when it is made; none where lists are not in force.
+    /// The permissions to check when the command executes. Empty if native ACLs are disabled.
     pub needs: Vec<Need>,
-    /// What.
+    /// The command to execute.
     pub command: Command,
 }
 
-/// The service's own.
+/// Wraps a command that the OM issues itself, which runs with admin privileges.
 impl From<Command> for Change {
     fn from(command: Command) -> Self {
         Self { by: Caller { admin: true, ..Caller::default() }, needs: Vec::new(), command }

@@ -10,65 +10,65 @@ use super::{Address, Conditions, Facts};
 use crate::tables::key::ChecksumRow;
 use crate::tables::upload::UploadId;
 
-/// See [`Command::InitiateUpload`](super::Command::InitiateUpload).
+/// Arguments of [`Command::InitiateUpload`](super::Command::InitiateUpload).
 #[derive(Clone, Debug)]
 pub struct InitiateUpload {
-    /// The bucket.
+    /// The bucket to upload to.
     pub address: Address,
-    /// The key to be.
+    /// The key that the upload will create.
     pub key: KeyName,
-    /// Whose.
+    /// The user who will own the key.
     pub owner: String,
-    /// What else; no etag.
+    /// The key's metadata, without an ETag.
     pub facts: Facts,
-    /// So that an upload id cannot be guessed.
+    /// Random bits that make the upload ID unguessable.
     pub random: u64,
 }
 
-/// See [`Command::CommitPart`](super::Command::CommitPart).
+/// Arguments of [`Command::CommitPart`](super::Command::CommitPart).
 #[derive(Clone, Debug)]
 pub struct CommitPart {
-    /// The writer.
+    /// The client that holds the grants for the blocks.
     pub holder: ClientId,
-    /// The bucket.
+    /// The bucket that contains the upload.
     pub address: Address,
-    /// The key.
+    /// The key that is being uploaded.
     pub key: KeyName,
-    /// The upload.
+    /// The upload that the part belongs to.
     pub upload: UploadId,
-    /// 1..=10,000.
+    /// The part number, from 1 to 10,000.
     pub part: u16,
-    /// Bytes.
+    /// The part's stored length in bytes.
     pub length: u64,
-    /// 16 bytes, or none.
+    /// The part's 16-byte MD5, or empty if it has none.
     pub md5: Bytes,
-    /// As the client named it.
+    /// The checksum that the client supplied.
     pub checksum: Option<ChecksumRow>,
-    /// Of an upload that is encrypted.
+    /// The salt of the part's encryption key, if the upload is encrypted.
     pub salt: Bytes,
-    /// How many of the bytes are not the object's own.
+    /// The number of stored bytes that are encryption overhead rather than object data.
     pub overhead: u64,
-    /// In order.
+    /// The blocks, in the order of the part's bytes.
     pub blocks: Vec<Block>,
-    /// Where they come from.
+    /// The grants that contain the blocks.
     pub grants: Vec<GrantId>,
 }
 
-/// See [`Command::CompleteUpload`](super::Command::CompleteUpload).
+/// Arguments of [`Command::CompleteUpload`](super::Command::CompleteUpload).
 #[derive(Clone, Debug)]
 pub struct CompleteUpload {
-    /// The bucket.
+    /// The bucket that contains the upload.
     pub address: Address,
-    /// The key.
+    /// The key to create.
     pub key: KeyName,
-    /// The upload.
+    /// The upload to complete.
     pub upload: UploadId,
-    /// In order.
+    /// The parts that make up the object, in order.
     pub parts: Vec<CompletedPart>,
-    /// Of the whole, as the client expects it.
+    /// The checksum that the client expects for the whole object.
     pub checksum: Option<ChecksumRow>,
-    /// 0 = not said.
+    /// The object length in bytes that the client expects, or 0 if unspecified.
     pub expected_length: u64,
-    /// Judged now.
+    /// Preconditions, checked when the command executes.
     pub conditions: Conditions,
 }

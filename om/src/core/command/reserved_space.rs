@@ -1,9 +1,10 @@
-//! Which commands may use the disk space that is kept back for a full disk.
+//! Decides which commands may use the reserved disk space when the OM's disk is full.
 
 use super::{Command, TokenChange};
 
 impl Command {
-    /// Whether it makes the namespace smaller, or what does rests on it.
+    /// Returns whether this command may use the reserved disk space, because it shrinks the namespace or because
+    /// commands that shrink the namespace depend on it.
     pub const fn frees(&self) -> bool {
         match self {
             Self::DeleteVolume { .. }

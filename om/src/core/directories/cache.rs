@@ -1,10 +1,12 @@
-//! Directories that were looked up lately, so that a path costs about the same at any depth.
+//! A cache of recently resolved directories, which makes the cost of a path lookup nearly independent of its depth.
 //!
-//! A bucket's row says which command last changed a directory that was there (`directories_changed`). What was found under the same number is so in every view that has that number: a
-//! directory that came since is not yet there in an earlier view, and neither is anything in it. So nothing is ever told to forget.
+//! A bucket's row stores the sequence number of the last command that changed an existing directory
+//! (`directories_changed`). Each cache entry is tagged with that number, and is valid in every view in which the bucket
+//! has the same number. This is safe even for a directory that was created after an older view was taken, because that
+//! view contains none of the directory's entries either. So entries never need to be invalidated explicitly.
 //!
-//! Commands of a leader that was lost gave out numbers which the next one gives out again. So a cache belongs to the views of one kind: those of rows that all members have, or those of a
-//! leader in one term.
+//! After a failover, the new leader reuses the sequence numbers of lost commands. Therefore one cache serves only one
+//! kind of view: either views of committed rows, or the views of one leader in one term.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,19 +20,19 @@ use super::path::{Directory, innermost};
 use crate::core::snapshots::gap_cache::Gaps;
 use crate::tables::key;
 
-/// LIMIT: directories remembered, of some 300 bytes each.
+/// LIMIT: maximum number of cached directories, at about 300 bytes each.
 const ENTRIES_MAX: usize = 32 << 10;
 
 #[derive(Default)]
 struct Known {
     term: u64,
-    /// Number of the last command.
+    /// The sequence number of the last command that used the cache.
     sequence: u64,
-    /// By the key of its row: found while that number was the bucket's.
+    /// The directories by row key, each with its bucket's `directories_changed` at the time of the lookup.
     directories: BTreeMap<Bytes, (u64, Arc<Directory>)>,
 }
 
-/// The cache of directories. The same views use the cache of gaps in snapshots, so it is kept here too.
+/// The directory cache. It also holds the cache of snapshot gaps, because the same views use both.
 #[derive(Default)]
 pub struct Directories(Mutex<Known>, Gaps);
 
@@ -45,8 +47,10 @@ impl Directories {
         &self.1
     }
 
-    /// A command begins. Forgets everything where the last ones did not come to be: in another term than theirs, or where their numbers are given out again,
-    /// as after a hand-over of leadership that failed.
+    /// Prepares the cache for the next command.
+    ///
+    /// Clears the cache if earlier commands may have been discarded: if the term has changed, or if a sequence number
+    /// is being reused, as happens after a failed leadership transfer.
     pub(crate) fn begin(&self, Stamp { term, sequence, .. }: Stamp) {
         let mut known = self.0.lock();
         if known.term != term || sequence <= known.sequence {
@@ -55,7 +59,7 @@ impl Directories {
         (known.term, known.sequence) = (term, sequence);
     }
 
-    /// The directories of a path, as far as they are known to be so under the number `changed`.
+    /// Returns the leading directories of a path, as far as they are cached under the bucket's `directories_changed`.
     pub(crate) fn follow(&self, bucket: BucketId, parts: &[&[u8]], changed: u64) -> Vec<Arc<Directory>> {
         let known = self.0.lock();
         let (mut above, mut row_key) = (Vec::with_capacity(parts.len()), Vec::with_capacity(64));
@@ -73,11 +77,11 @@ impl Directories {
         above
     }
 
-    /// Takes note of a directory.
+    /// Adds a directory to the cache.
     pub(crate) fn put(&self, bucket: BucketId, changed: u64, directory: Arc<Directory>) {
         let directories = &mut self.0.lock().directories;
         if directories.len() >= ENTRIES_MAX {
-            // Any eighth will do: what is in use is found again.
+            // Evict an arbitrary eighth. Directories that are still in use are cached again by their next lookup.
             (0..ENTRIES_MAX / 8).for_each(|_| drop(directories.pop_first()));
         }
         directories.insert(key::key(bucket, &directory.name), (changed, directory));

@@ -1,9 +1,12 @@
-//! Where the row of an entry lies, and which directories count it.
+//! Path resolution: finds the row key of an entry and the ancestor directories whose usage includes the entry.
 //!
-//! In an OBJECT_STORE bucket a row lies under its key. In a FILE_SYSTEM_OPTIMIZED one it lies under the id of its directory and the last part of its path; a
-//! directory's own ends in `/`. So all that is in a directory moves with one row, and a directory's rows are in the order in which whole paths have them.
+//! In an `OBJECT_STORE` (OBS) bucket, a row is stored under its key name. In a `FILE_SYSTEM_OPTIMIZED` (FSO) bucket, a
+//! row is stored under the ID of its parent directory followed by the last component of its path, and a directory's row
+//! key ends in `/`. As a result, renaming a directory changes a single row, and the rows in a directory sort in the
+//! same order as their full paths.
 //!
-//! A directory that was only needed for a key below it is *implicit*: to S3 it is not there, and it goes with the last thing in it.
+//! A directory that was created only as the ancestor of a key is *implicit*. It is invisible to S3, and it is removed
+//! when S3 deletes its last entry.
 
 use std::sync::Arc;
 
@@ -20,46 +23,46 @@ use crate::core::{NamespaceView, Stop};
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key::{self, KeyRow};
 
-/// A directory above an entry.
+/// An ancestor directory of an entry.
 #[derive(Clone, Debug)]
 pub(crate) struct Directory {
     pub id: DirectoryId,
-    /// Its row's place.
+    /// The key of the directory's row, without the bucket ID.
     pub name: Vec<u8>,
     pub row: KeyRow,
 }
 
-/// See the module.
+/// The location of an entry in its bucket: its row key and its ancestor directories.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Place {
-    /// What follows the bucket's id in the row's key.
+    /// The key of the entry's row, without the bucket ID.
     pub name: Vec<u8>,
-    /// The directories above it but for the bucket's own, outermost first.
+    /// The ancestor directories, outermost first, excluding the bucket's root.
     pub above: Vec<Arc<Directory>>,
 }
 
-/// A place with what is there.
+/// An existing key or directory, with its location and row.
 pub(crate) struct Entry {
     pub place: Place,
     pub row: KeyRow,
 }
 
-/// A path of a FILE_SYSTEM_OPTIMIZED bucket.
+/// A parsed path in an FSO bucket.
 pub(crate) struct Path<'a> {
     pub above: Vec<&'a [u8]>,
     pub last: &'a [u8],
-    /// It ends in `/`.
+    /// Whether the path ends in `/`.
     pub is_directory: bool,
 }
 
 impl<'a> Path<'a> {
-    /// Takes a path apart.
+    /// Splits a path into its components.
     ///
     /// # Errors
-    /// `InvalidPath`: a part is empty, `.`, `..` or too long.
+    /// `InvalidPath` if a component is empty, `.`, `..` or too long.
     pub fn parse(key: &'a [u8]) -> Result<Self, Error> {
         let refuse = |why: &str| {
-            let text = format!("path `{}`: {why}", String::from_utf8_lossy(key));
+            let text = format!("invalid path `{}`: {why}", String::from_utf8_lossy(key));
             Err(Error::new(ErrorCode::InvalidPath, text))
         };
         let (path, is_directory) = match key.strip_suffix(b"/") {
@@ -69,10 +72,13 @@ impl<'a> Path<'a> {
         let mut above: Vec<&[u8]> = path.split(|byte| *byte == b'/').collect();
         for part in &above {
             match *part {
-                b"" => return refuse("a part between slashes is empty"),
-                b"." | b".." => return refuse("`.` and `..` are no names"),
+                b"" => return refuse("a path component is empty"),
+                b"." | b".." => return refuse("`.` and `..` are not allowed as path components"),
                 part if part.len() > PATH_PART_LENGTH_MAX => {
-                    return refuse(&format!("a part has {} bytes; {PATH_PART_LENGTH_MAX} are the most", part.len()));
+                    return refuse(&format!(
+                        "a component of {} bytes exceeds the maximum of {PATH_PART_LENGTH_MAX}",
+                        part.len()
+                    ));
                 }
                 _ => {}
             }
@@ -82,7 +88,7 @@ impl<'a> Path<'a> {
     }
 }
 
-/// Where the row of `part` in `directory` lies.
+/// Returns the row key, without the bucket ID, of the entry named `part` in `directory`.
 pub(crate) fn child(directory: DirectoryId, part: &[u8], is_directory: bool) -> Vec<u8> {
     let mut name = Vec::with_capacity(8 + part.len() + 1);
     name.extend_from_slice(&directory.get().to_be_bytes());
@@ -93,12 +99,13 @@ pub(crate) fn child(directory: DirectoryId, part: &[u8], is_directory: bool) -> 
     name
 }
 
-/// The innermost of `above`, or the bucket's own.
+/// Returns the ID of the innermost directory in `ancestors`, or the bucket's root if there is none.
 pub(crate) fn innermost(above: &[Arc<Directory>]) -> DirectoryId {
     above.last().map_or(DirectoryId::ROOT, |directory| directory.id)
 }
 
-/// The directories of a path, as far as they are, or were, there.
+/// Resolves the directories named by `parts`, in the current state or in a snapshot. Stops at the first directory that
+/// does not exist.
 pub(crate) fn descend(
     view: &NamespaceView<'_>,
     bucket: &BucketRow,
@@ -120,10 +127,12 @@ pub(crate) fn descend(
     Ok(above)
 }
 
-/// The directories above an entry that is to be, which have to be there; none where the bucket has no directories.
+/// Returns the ancestor directories of a new entry, which must all exist. The result is empty for an OBS bucket.
 ///
 /// # Errors
-/// `DirectoryNotFound`; `NotADirectory` where a file is in the way; `InvalidPath`.
+/// - `DirectoryNotFound` if an ancestor does not exist.
+/// - `NotADirectory` if an ancestor is a file.
+/// - `InvalidPath` if the path is malformed.
 pub(crate) fn require_directory(
     view: &NamespaceView<'_>,
     bucket: &BucketRow,
@@ -138,13 +147,13 @@ pub(crate) fn require_directory(
     if key::get(view, BucketId(bucket.id), &child(innermost(&above), missing, false))?.is_some() {
         return Err(not_a_directory(path, missing));
     }
-    Err(Error::new(ErrorCode::DirectoryNotFound, format!("the directory of `{path}` does not exist")).into())
+    Err(Error::new(ErrorCode::DirectoryNotFound, format!("the parent directory of `{path}` does not exist")).into())
 }
 
-/// Finds a key. In a FILE_SYSTEM_OPTIMIZED bucket one that ends in `/` is a directory.
+/// Looks up a key. In an FSO bucket, a key that ends in `/` refers to a directory.
 ///
 /// # Errors
-/// `InvalidPath` where it can be none of the bucket's.
+/// `InvalidPath` if the bucket is an FSO bucket and the key is not a valid path.
 pub(crate) fn find(
     view: &NamespaceView<'_>,
     bucket: &BucketRow,
@@ -166,7 +175,7 @@ pub(crate) fn find(
     Ok(row_at(view, id, &place.name, moment)?.map(|row| Entry { place, row }))
 }
 
-/// [`find`] as S3 sees it: no implicit directories.
+/// Like [`find`], but ignores implicit directories, which are invisible to S3.
 pub(crate) fn find_object(
     view: &NamespaceView<'_>,
     bucket: &BucketRow,
@@ -177,15 +186,18 @@ pub(crate) fn find_object(
 }
 
 fn not_a_directory(key: &KeyName, part: &[u8]) -> Stop {
-    let text = format!("path `{key}`: `{}` is a file", String::from_utf8_lossy(part));
+    let text = format!("path `{key}`: `{}` is a file, not a directory", String::from_utf8_lossy(part));
     Error::new(ErrorCode::NotADirectory, text).into()
 }
 
 impl Tx<'_> {
-    /// The place of an entry to be made, and what is there. Directories above it that are missing are made, `implicit` or on purpose.
+    /// Returns the location for a new entry, and the row that currently occupies that location. Creates any missing
+    /// ancestor directories, as implicit directories if `implicit` is set.
     ///
     /// # Errors
-    /// `InvalidPath`; `NotADirectory`, `NotAFile`: a file is where a directory is needed, or the other way round.
+    /// - `InvalidPath` if the path is malformed.
+    /// - `NotADirectory` if a file exists where a directory is needed.
+    /// - `NotAFile` if a directory exists where a file is needed.
     pub fn make_place(
         &mut self,
         bucket: &BucketRow,
@@ -204,7 +216,7 @@ impl Tx<'_> {
         let there = above.len();
         for (at, part) in path.above.iter().enumerate().skip(there) {
             let parent = innermost(&above);
-            // In a directory that is new itself there is nothing.
+            // Only the first missing directory can conflict with a file, because the others have a new, empty parent.
             if at == there && key::get(self.view, id, &child(parent, part, false))?.is_some() {
                 return Err(not_a_directory(key, part));
             }
@@ -230,7 +242,7 @@ impl Tx<'_> {
         Ok((Place { name, above }, there))
     }
 
-    /// The row of a directory to be made.
+    /// Returns the row for a new directory, with a newly allocated ID.
     pub fn new_directory(&mut self, bucket: &BucketRow, above: &[Arc<Directory>], implicit: bool) -> KeyRow {
         KeyRow {
             generation: self.stamp.sequence,

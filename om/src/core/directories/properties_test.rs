@@ -1,4 +1,4 @@
-//! What single directories can have of their own.
+//! Tests of per-directory quotas and snapshots, and of ACLs in snapshots and in the trash.
 
 use ozone_common::acl::Right;
 use ozone_common::env::{Rng, SeededRng};
@@ -20,7 +20,7 @@ fn at() -> Address {
     address(&("vol".into(), "buc".into()))
 }
 
-/// A bucket of alice's with these files, each of which holds its own path.
+/// Creates an FSO bucket owned by alice with the given files. Each file's content is its own path.
 fn world(files: &[&str]) -> World {
     let mut world = World::new(1);
     done(&mut world, Command::CreateBucket(bucket(at(), "alice", Layout::FileSystemOptimized)));
@@ -87,7 +87,7 @@ fn a_quota_is_exact_however_something_comes_in() {
     refused(world, write("d/e/f/g", ""), ErrorCode::NameQuotaExceeded);
     done(world, write("d/e/f", "1234"));
     refused(world, directory(at(), b"d/e/g"), ErrorCode::NameQuotaExceeded);
-    // What takes no more is done even beyond the quota.
+    // Commands that do not increase usage succeed even while the quota is exceeded.
     done(world, quota("d", Some(1), Some(1)));
     done(world, rename("d/a", "d/e/a"));
     done(world, write("d/e/f", "123"));
@@ -187,7 +187,7 @@ fn a_snapshot_shows_its_directory_alone_wherever_that_goes() {
 #[test]
 fn nothing_deletes_a_directory_that_has_snapshots() {
     let world = &mut world(&["up/d/a", "other/b", ".Trash/c"]);
-    // S3 makes it implicit, and then empties it.
+    // The S3 deletes first make the directory implicit and then remove its last key.
     for command in [allow("up/d", true), take("up/d/s1"), delete(at(), b"up/d/"), delete(at(), b"up/d/a")] {
         done(world, command);
     }
@@ -276,7 +276,7 @@ fn the_trash_is_no_way_round_the_list_of_a_prefix() {
     ] {
         done(world, Command::ChangeAcl { object, change: AclChange::Add(vec![entry.parse().unwrap()]) });
     }
-    // The second finds its name taken.
+    // The second delete finds that its name already exists in the trash.
     for path in ["secret/a", "secret", "d"] {
         done(world, by("carol", remove(path, true)));
     }
@@ -290,7 +290,7 @@ fn the_trash_is_no_way_round_the_list_of_a_prefix() {
     }
 }
 
-/// The files below a prefix, named from there on, with what they hold.
+/// Returns the relative path and the content of each file below `prefix`.
 fn contents(world: &World, prefix: &str) -> Vec<(String, String)> {
     let request = om::ListKeys { prefix: prefix.to_owned().into(), ..Default::default() };
     let paths = names(list::keys(&world.view(), &at(), &request).unwrap());
@@ -304,7 +304,7 @@ fn snapshots_stay_as_they_were_taken_through_random_changes() {
     for seed in 0..20 {
         let (world, rng) = (&mut world(&["a/a/f0", "b/f0"]), SeededRng::new(seed));
         let pick = || DIRECTORIES[rng.below(6) as usize];
-        // By `DIR/NAME`.
+        // The expected files of each snapshot, by `DIR/NAME`.
         let mut taken: Vec<(String, Vec<(String, String)>)> = Vec::new();
         for step in 0..150 {
             let (here, there) = (pick(), pick());

@@ -1,4 +1,4 @@
-//! A bucket's entries as a filesystem shows them: one, those of a directory, or what a directory adds up to.
+//! Filesystem queries: the status of an entry, directory listings and content summaries.
 
 use std::ops::Bound;
 
@@ -23,15 +23,15 @@ use crate::tables::bucket::BucketRow;
 use crate::tables::key::KeyRow;
 use crate::tables::usage::{self, UsageRow};
 
-/// What an entry is seen as.
+/// The kind of entry that a path resolves to.
 enum Seen {
-    /// Itself, now or in a snapshot.
+    /// A file or directory, in the current state or in a snapshot.
     At(Moment),
-    /// The `.snapshot` of a directory.
+    /// The virtual `.snapshot` directory of a snapshottable directory.
     Folder(Snapshottable),
 }
 
-/// An entry by its path; no path: the bucket's own directory.
+/// Resolves a path to its bucket row and key row. A `path` of `None` refers to the bucket's root directory.
 fn entry(
     view: &NamespaceView<'_>,
     address: &Address,
@@ -50,12 +50,12 @@ fn entry(
     Ok((bucket, row, Seen::At(at.moment)))
 }
 
-/// Whether a row is that of a directory, the bucket's own included.
+/// Returns whether `row` is a directory, including the bucket's root.
 fn is_directory(row: &KeyRow) -> bool {
     row.directory != 0 || row.generation == 0
 }
 
-/// A file or a directory. Its name is the last part of its path.
+/// Returns the status of a file or directory. In an FSO bucket, the returned name is the last path component.
 pub(crate) fn status(view: &NamespaceView<'_>, address: &Address, path: Option<&KeyName>) -> Result<om::KeyInfo, Stop> {
     let (bucket, row, _) = entry(view, address, path)?;
     let name = path.map_or_else(Bytes::new, |path| {
@@ -67,7 +67,8 @@ pub(crate) fn status(view: &NamespaceView<'_>, address: &Address, path: Option<&
     Ok(om::KeyInfo { is_directory: is_directory(&row), ..key_info(name, &row, &bucket, true) })
 }
 
-/// A page of what is directly in a directory. Names of directories end in `/`; each may stand in `after`.
+/// Returns one page of a directory's direct children. Directory names end in `/`. Any returned name can be passed as
+/// `after` to continue the listing.
 pub(crate) fn list(
     view: &NamespaceView<'_>,
     address: &Address,
@@ -83,7 +84,7 @@ pub(crate) fn list(
     };
     let mut page = om::KeyList::default();
     if let Some(path) = path.filter(|_| !is_directory(&row)) {
-        return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is a file")).into());
+        return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is a file, not a directory")).into());
     }
     let at = |name: &[u8]| child(DirectoryId(row.directory), name, false);
     let (prefix, after) = (at(b""), at(after));
@@ -100,7 +101,8 @@ pub(crate) fn list(
     Ok(page)
 }
 
-/// A page of a `.snapshot`: each snapshot as a directory, modified when it was made.
+/// Returns one page of a `.snapshot` directory. Each snapshot appears as a directory whose modification time is the
+/// snapshot's creation time.
 fn list_snapshots(
     view: &NamespaceView<'_>,
     bucket: &BucketRow,
@@ -118,7 +120,7 @@ fn list_snapshots(
     Ok(page)
 }
 
-/// What an entry and all below it add up to, from counters.
+/// Returns the total usage of an entry and everything below it. Reads the usage counters instead of walking the tree.
 pub(crate) fn summary(
     view: &NamespaceView<'_>,
     address: &Address,
@@ -126,7 +128,7 @@ pub(crate) fn summary(
 ) -> Result<om::ContentSummary, Stop> {
     let (bucket, row, seen) = entry(view, address, path)?;
     if !matches!(seen, Seen::At(None)) {
-        return Err(Error::new(ErrorCode::NotSupported, "directories of a snapshot are not added up").into());
+        return Err(Error::new(ErrorCode::NotSupported, "content summaries are not supported in snapshots").into());
     }
     let mut sum =
         if row.generation == 0 { UsageRow { directories: 1, ..UsageRow::default() } } else { UsageRow::of(&row) };

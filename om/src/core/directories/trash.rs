@@ -1,7 +1,9 @@
-//! The trash: what a user deletes goes to `.Trash/USER/Current` of its bucket, under its old path (Hadoop's `TrashPolicyDefault`).
+//! The trash. A deleted entry moves to `.Trash/USER/Current` in its bucket and keeps its old path below that directory,
+//! as with Hadoop's `TrashPolicyDefault`.
 //!
 //! ```text
-//!  deleted ──▶ .Trash/USER/Current/… ── after an interval: one more directory, of that time ──▶ .Trash/USER/261217123000/… ── after another one ──▶ gone
+//!  delete ──▶ .Trash/USER/Current/… ── one interval ──▶ .Trash/USER/261217123000/… ── one interval ──▶ removed
+//!                                                       (a checkpoint, named by its time)
 //! ```
 
 use std::ops::Bound;
@@ -28,12 +30,14 @@ use crate::tables::decode;
 const TRASH: &str = ".Trash";
 const CURRENT: &str = "Current";
 
-/// Whether a path is the trash, or in it: what is deleted there is gone for good.
+/// Returns whether `path` is the trash directory or is inside it. Deletes of such paths are permanent.
 pub(crate) fn has(path: &[u8]) -> bool {
     path.split(|byte| *byte == b'/').next() == Some(TRASH.as_bytes())
 }
 
-/// Splits `.Trash/USER/CHECKPOINT/PATH`, or `user/USER/.Trash/CHECKPOINT/PATH` as clients of `hdfs://` have it, into `USER` and `PATH`, which may be empty.
+/// Splits a trash path into `USER` and the original `PATH`, which may be empty.
+///
+/// Accepts `.Trash/USER/CHECKPOINT/PATH`, and `user/USER/.Trash/CHECKPOINT/PATH`, which `hdfs://` clients use.
 pub(crate) fn split(path: &[u8]) -> Option<(&[u8], &[u8])> {
     if let Some(rest) = path.strip_prefix(b"user/") {
         let mut parts = rest.splitn(4, |byte| *byte == b'/');
@@ -45,7 +49,7 @@ pub(crate) fn split(path: &[u8]) -> Option<(&[u8], &[u8])> {
     has(path).then_some((home, old))
 }
 
-/// Moves a file or directory to the caller's trash. Answers its path there.
+/// Moves a file or directory to the caller's trash and returns its new path.
 pub(crate) fn take(tx: &mut Tx<'_>, bucket: &BucketRow, path: &KeyName, source: &Entry) -> Result<KeyName, Stop> {
     let user = trash_home(&tx.by.user);
     let current = format!("{TRASH}/{user}/{CURRENT}/").into_bytes();
@@ -55,7 +59,8 @@ pub(crate) fn take(tx: &mut Tx<'_>, bucket: &BucketRow, path: &KeyName, source: 
     let mut free = false;
     while let Some(part) = parts.next() {
         target.extend_from_slice(part);
-        // The first part that is taken, or is a file where a directory is needed, gets this command's number behind it.
+        // Append this command's sequence number to the first component that conflicts: either the last component
+        // already exists, or an earlier one is a file.
         if !free {
             let there = find_either(tx.view, bucket, &target, None)?;
             free = match there {
@@ -72,21 +77,22 @@ pub(crate) fn take(tx: &mut Tx<'_>, bucket: &BucketRow, path: &KeyName, source: 
         }
     }
     if target.len() > KEY_LENGTH_MAX {
-        let text = "the path is too long for the trash: delete it for good";
+        let text = "the path is too long to move to the trash: delete it permanently instead";
         return Err(Error::new(ErrorCode::InvalidPath, text).into());
     }
     let target = KeyName::new(target)?;
-    // More names may come of it than there were; nobody is to be kept from deleting by that.
+    // The move can create directories in the trash, but a quota must never prevent a delete.
     tx.is_judged = false;
     let (place, there) = tx.make_place(bucket, &target, false)?;
     if there.is_some() {
-        return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{target}` is in the trash already")).into());
+        return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{target}` already exists in the trash")).into());
     }
     tx.move_entry(BucketId(bucket.id), source, place, 0)?;
     Ok(target)
 }
 
-/// What empties the trash at `time`, where things are to stay there for at least `interval_ms`: at most `limit` commands.
+/// Returns at most `limit` commands that checkpoint the trash and delete old checkpoints at `time`. Entries stay in the
+/// trash for at least `interval_ms`.
 pub(crate) fn plan(
     view: &NamespaceView<'_>,
     time: GroupTime,
@@ -113,6 +119,7 @@ pub(crate) fn plan(
     Ok(commands)
 }
 
+/// Adds the checkpoint and delete commands for one bucket's trash to `commands`.
 fn empty(
     view: &NamespaceView<'_>,
     address: &Address,
@@ -126,7 +133,7 @@ fn empty(
         for (name, made_ms) in directories(view, address, &home)? {
             let path = KeyName::new([home.as_bytes(), b"/", &name].concat())?;
             let is_current = name == CURRENT.as_bytes();
-            // A directory that a wrong clock dated in the future starts its interval now.
+            // If a wrong clock dated a directory in the future, restart its interval now.
             let is_future = if is_current { Some(made_ms) } else { moment(&name) } > Some(now_ms + SLACK_MS);
             let command = if is_current || is_future {
                 let to = KeyName::new([home.as_bytes(), b"/", checkpoint(now_ms).as_bytes()].concat())?;
@@ -152,7 +159,7 @@ fn empty(
     Ok(())
 }
 
-/// Directories in one, without the slashes behind their names, with when they were made.
+/// Returns the name, without trailing slash, and the creation time of each subdirectory of `path`.
 fn directories(view: &NamespaceView<'_>, address: &Address, path: &KeyName) -> Result<Vec<(Vec<u8>, u64)>, Stop> {
     let (mut found, mut after) = (Vec::new(), bytes::Bytes::new());
     loop {
@@ -168,12 +175,13 @@ fn directories(view: &NamespaceView<'_>, address: &Address, path: &KeyName) -> R
     }
 }
 
-/// A moment as Hadoop names directories of the trash: `yyMMddHHmmss`.
+/// Formats a time as the name of a Hadoop trash checkpoint: `yyMMddHHmmss`.
 fn checkpoint(ms: u64) -> String {
     let Utc { year, month, day, hour, minute, second, .. } = Utc::from_ms(ms);
     format!("{:02}{month:02}{day:02}{hour:02}{minute:02}{second:02}", year % 100)
 }
 
+/// Parses the name of a checkpoint into milliseconds since the Unix epoch.
 fn moment(name: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(name)
         .ok()
@@ -217,7 +225,7 @@ mod tests {
             world.run(put(path)).unwrap();
         }
         assert_eq!(world.run(delete("d", false)).unwrap_err(), ErrorCode::DirectoryNotEmpty);
-        // The same path again, and one below what was a file.
+        // Also delete a path a second time, and a path below one that is a file in the trash.
         for path in ["a", "d", "a/b"] {
             world.run(delete(path, true)).unwrap_or_else(|code| panic!("{path}: {code:?}"));
             if path == "d" {
@@ -228,7 +236,7 @@ mod tests {
         }
         let trash = ".Trash/anonymous/Current";
         let numbered = files(&mut world).into_iter().map(|path| {
-            let path = path.strip_prefix(trash).expect("all is in the trash").to_owned();
+            let path = path.strip_prefix(trash).expect("every file should be in the trash").to_owned();
             path.replace(|c: char| c.is_ascii_digit(), "")
         });
         assert_eq!(numbered.collect::<Vec<_>>(), ["/a", "/a/b", "/d/x", "/d/y", "/d"]);
@@ -257,7 +265,7 @@ mod tests {
         assert!(files(&mut world).is_empty());
         world.run(put(".Trash/anonymous/x")).unwrap();
         world.run(delete(".Trash/anonymous/x", false)).unwrap();
-        assert!(files(&mut world).is_empty(), "from the trash it is gone for good");
+        assert!(files(&mut world).is_empty(), "a delete inside the trash must be permanent");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What only FILE_SYSTEM_OPTIMIZED buckets have: directories, and renames and deletes of whole subtrees by one row.
+//! Commands on the directory tree of an FSO bucket. Renaming or deleting a whole subtree changes only its top row.
 
 use std::ops::Bound;
 
@@ -25,7 +25,7 @@ use crate::tables::snapshot::Scope;
 use crate::tables::usage::UsageRow;
 use crate::tables::{decode, encode, usage};
 
-/// An entry by its path, whether it is a file or a directory.
+/// Looks up a path that can be either a file or a directory.
 pub(crate) fn find_either(
     view: &NamespaceView<'_>,
     bucket: &BucketRow,
@@ -50,18 +50,18 @@ pub(crate) fn find_either(
     Ok(None)
 }
 
-/// Only buckets of the one layout have directories.
+/// Checks that the bucket has the FSO layout, because only FSO buckets have directories.
 pub(crate) fn require_directories(bucket: &BucketRow, address: &Address) -> Result<(), Error> {
     match bucket.layout() {
         Layout::FileSystemOptimized => Ok(()),
         Layout::ObjectStore => Err(Error::new(
             ErrorCode::NotSupported,
-            format!("bucket `{address}` has layout OBJECT_STORE, which has no directories"),
+            format!("bucket `{address}` has layout OBJECT_STORE, which does not support directories"),
         )),
     }
 }
 
-/// Makes a directory, and those above it; one that is there stays as it is.
+/// Creates a directory and its missing ancestors. Directories that already exist are kept and become explicit.
 pub(crate) fn make_directory(
     tx: &mut Tx<'_>,
     address: &Address,
@@ -93,22 +93,23 @@ pub(crate) fn make_directory(
     Ok(empty())
 }
 
-/// New properties of a directory; those not named stay.
+/// An update of a directory's properties. Fields that are `None` are left unchanged.
 #[derive(Clone, Debug)]
 pub struct UpdateDirectory {
-    /// Its bucket.
+    /// The bucket that contains the directory.
     pub address: Address,
-    /// Its path.
+    /// The directory's path.
     pub path: KeyName,
-    /// Most bytes after replication; 0 = no quota.
+    /// Maximum bytes after replication, or 0 for no quota.
     pub quota_bytes: Option<u64>,
-    /// Most keys and directories, with itself; 0 = no quota.
+    /// Maximum number of keys and directories, including the directory itself, or 0 for no quota.
     pub quota_names: Option<u64>,
-    /// Whether it may have snapshots.
+    /// Whether snapshots of the directory are allowed.
     pub snapshottable: Option<bool>,
 }
 
-/// Changes what the bucket's owner decides about a directory. As in HDFS, a quota may be below what is there.
+/// Updates a directory's quotas and whether it is snapshottable. The caller must own the bucket. As in HDFS, a new
+/// quota may be below the current usage.
 pub(crate) fn update_directory(tx: &mut Tx<'_>, update: &UpdateDirectory) -> Result<Op, Stop> {
     let UpdateDirectory { address, path, .. } = update;
     let bucket = tx.bucket(address)?;
@@ -117,13 +118,13 @@ pub(crate) fn update_directory(tx: &mut Tx<'_>, update: &UpdateDirectory) -> Res
     check_changeable(&bucket, path.as_bytes())?;
     let Entry { place, row } = find_either(tx.view, &bucket, path.as_bytes(), None)?.ok_or_else(|| no_key(path))?;
     if row.directory == 0 {
-        return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is a file")).into());
+        return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is a file, not a directory")).into());
     }
     let (id, directory) = (BucketId(bucket.id), DirectoryId(row.directory));
     if let Some(is_allowed) = update.snapshottable {
         tx.set_snapshottable(Scope { bucket: id, directory }, path, is_allowed)?;
     }
-    // An implicit directory would go with its last key, and these properties with it.
+    // An implicit directory would be removed with its last key and lose these properties.
     tx.make_explicit(id, &place.name, &row)?;
     let usage = tx.usage(id, directory)?;
     usage.quota_bytes = update.quota_bytes.unwrap_or(usage.quota_bytes);
@@ -131,7 +132,7 @@ pub(crate) fn update_directory(tx: &mut Tx<'_>, update: &UpdateDirectory) -> Res
     Ok(empty())
 }
 
-/// Gives an entry another path in its bucket: a directory with all that is in it, by one row.
+/// Moves an entry to another path in its bucket. Moving a directory with all its contents changes only one key row.
 pub(crate) fn rename(tx: &mut Tx<'_>, rename: &Rename) -> Result<Op, Stop> {
     let Rename { address, from, to, replace, key_only, if_from, if_to, call } = rename;
     let bucket = tx.bucket(address)?;
@@ -167,7 +168,7 @@ pub(crate) fn rename(tx: &mut Tx<'_>, rename: &Rename) -> Result<Op, Stop> {
     }
     if let Some(there) = there {
         if !replace {
-            return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{to}` exists already")).into());
+            return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{to}` already exists")).into());
         }
         make_way(tx, id, to, &there, is_directory)?;
     }
@@ -179,7 +180,7 @@ pub(crate) fn rename(tx: &mut Tx<'_>, rename: &Rename) -> Result<Op, Stop> {
 }
 
 impl Tx<'_> {
-    /// Moves an entry, with all that is in it, to where nothing is.
+    /// Moves an entry and all its contents to a vacant location.
     pub fn move_entry(&mut self, id: BucketId, source: &Entry, to: Place, renamed_by: u64) -> Result<(), Stop> {
         let is_directory = source.row.directory != 0;
         let mut moved = UsageRow::of(&source.row);
@@ -197,11 +198,14 @@ impl Tx<'_> {
     }
 }
 
-/// Removes what a rename replaces: a file by a file, an empty directory by a directory.
+/// Removes the existing destination of a rename. A file can replace only a file, and a directory can replace only an
+/// empty directory.
 fn make_way(tx: &mut Tx<'_>, bucket: BucketId, path: &KeyName, there: &Entry, for_directory: bool) -> Result<(), Stop> {
     match (there.row.directory, for_directory) {
         (0, false) => {}
-        (0, true) => return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is a file")).into()),
+        (0, true) => {
+            return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is a file, not a directory")).into());
+        }
         (_, false) => return Err(Error::new(ErrorCode::NotAFile, format!("`{path}` is a directory")).into()),
         (directory, true) if !tx.usage(bucket, DirectoryId(directory))?.is_empty() => return Err(not_empty(path)),
         _ => {}
@@ -213,7 +217,8 @@ fn not_empty(path: &KeyName) -> Stop {
     Error::new(ErrorCode::DirectoryNotEmpty, format!("directory `{path}` is not empty")).into()
 }
 
-/// Removes a file or a directory. What was in it is gone with it at once, and freed later.
+/// Deletes a file or directory, or moves it to the trash. A deleted directory's contents become unreachable immediately
+/// and are freed in the background.
 pub(crate) fn delete(
     tx: &mut Tx<'_>,
     address: &Address,
@@ -233,7 +238,7 @@ pub(crate) fn delete(
     };
     if if_closed_at != 0 && (entry.row.written() != if_closed_at || entry.row.lease != 0 || entry.row.directory != 0) {
         return Err(
-            Error::new(ErrorCode::KeyChanged, format!("`{path}` was changed or opened meanwhile, and stays")).into()
+            Error::new(ErrorCode::KeyChanged, format!("`{path}` was not deleted: it was modified or opened")).into()
         );
     }
     let gone = Op::PathDeleted(om::PathDeleted::default());
@@ -265,7 +270,7 @@ pub(crate) fn delete(
     Ok(gone)
 }
 
-/// A directory's marker, as S3 writes one: a key without bytes that ends in `/`.
+/// Writes an S3 directory marker, which is an empty key whose name ends in `/`.
 pub(crate) fn put_marker(
     tx: &mut Tx<'_>,
     bucket: &BucketRow,
@@ -290,7 +295,7 @@ pub(crate) fn put_marker(
     Ok(Op::KeyCommitted(om::KeyCommitted { generation, modified_ms, replaced, ..Default::default() }))
 }
 
-/// Removes a directory's marker, as S3 does: what is below stays.
+/// Deletes an S3 directory marker. If the directory is not empty, it keeps its contents and becomes implicit.
 pub(crate) fn delete_marker(tx: &mut Tx<'_>, bucket: BucketId, entry: &Entry) -> Result<(), Stop> {
     if tx.usage(bucket, DirectoryId(entry.row.directory))?.is_empty() {
         tx.remove_entry(bucket, entry)?;
@@ -300,7 +305,7 @@ pub(crate) fn delete_marker(tx: &mut Tx<'_>, bucket: BucketId, entry: &Entry) ->
     tx.put_row(bucket, &entry.place.name, &row)
 }
 
-/// Frees at most `limit` entries of the first directory in the queue; directories in it join the queue.
+/// Frees at most `limit` entries of the first directory in the delete queue, and adds its subdirectories to the queue.
 pub(crate) fn reclaim(tx: &mut Tx<'_>, limit: usize) -> Result<Op, Stop> {
     let table = deleted::DIRECTORIES;
     let Some(first) = tx.view.scan(table, Bound::Unbounded, Bound::Unbounded, Direction::Forward)?.next() else {

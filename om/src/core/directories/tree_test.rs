@@ -1,4 +1,4 @@
-//! FILE_SYSTEM_OPTIMIZED buckets against a plain model: files and directories by their whole paths, reached as S3 and as a filesystem does.
+//! Compares FSO buckets under random S3 and filesystem operations with a simple model that stores full paths.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ use crate::tables::{deleted, past, snapshot, usage};
 
 type Path = Vec<u8>;
 
-/// Everything above a path, innermost first.
+/// Returns the ancestors of a path, innermost first.
 fn above(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     (0..path.len()).rev().filter(|at| path[*at] == b'/').map(|at| &path[..at])
 }
@@ -31,13 +31,13 @@ fn inside<'a>(path: &'a [u8], directory: &[u8]) -> Option<&'a [u8]> {
 #[derive(Clone, Default)]
 struct Model {
     files: BTreeMap<Path, u64>,
-    /// Whether it is implicit.
+    /// Each directory, and whether it is implicit.
     directories: BTreeMap<Path, bool>,
-    /// What a file's or directory's path named first: it goes with it when it is renamed.
+    /// The identity of the file or directory at each path. An entry keeps its ID when it is renamed.
     ids: BTreeMap<Path, u64>,
-    /// Of directories: the marker that was put last.
+    /// For each directory ID, the ID of the last directory marker that was written.
     markers: BTreeMap<u64, u64>,
-    /// Who else may do what with each, the bucket (0) included; entries as they are told.
+    /// The ACL of each entry ID as text, excluding the owner's entry. ID 0 is the bucket.
     lists: BTreeMap<u64, Vec<String>>,
     next_id: u64,
 }
@@ -48,7 +48,7 @@ impl Model {
         !self.files.keys().chain(self.directories.keys()).any(holds)
     }
 
-    /// What refuses something new at a path, if anything.
+    /// Returns the error that creating a file or directory at `path` must fail with, if any.
     fn obstacle(&self, path: &[u8], directory: bool) -> Option<ErrorCode> {
         if above(path).any(|path| self.files.contains_key(path)) || directory && self.files.contains_key(path) {
             return Some(ErrorCode::NotADirectory);
@@ -56,7 +56,7 @@ impl Model {
         (!directory && self.directories.contains_key(path)).then_some(ErrorCode::NotAFile)
     }
 
-    /// What is written anew keeps its list.
+    /// Assigns a new ID to `path`. An overwritten entry keeps its ACL.
     fn new_id(&mut self, path: &[u8]) {
         self.next_id += 1;
         let before = self.ids.insert(path.to_vec(), self.next_id);
@@ -65,7 +65,7 @@ impl Model {
         }
     }
 
-    /// What is new has what its directory passes on.
+    /// Gives each new entry the default ACL entries of its parent.
     fn pass_on(&mut self) {
         for (path, id) in &self.ids {
             if self.lists.contains_key(id) {
@@ -182,12 +182,12 @@ impl Model {
         None
     }
 
-    /// Bytes of one copy, and names.
+    /// Returns the bytes before replication and the number of names.
     fn used(&self) -> (u64, u64) {
         (self.files.values().sum(), (self.files.len() + self.directories.len()) as u64)
     }
 
-    /// What is there: where (the directory above, and a name there), which, its path, and what can be changed about it.
+    /// Maps each entry's location (parent ID, name, whether it is a directory) to its ID, path and mutable metadata.
     fn entries(&self) -> BTreeMap<(u64, Path, bool), (u64, Path, (u64, &[String]))> {
         let entry = |path: &Path, is_directory: bool| {
             let (directory, part) = match path.iter().rposition(|byte| *byte == b'/') {
@@ -202,7 +202,7 @@ impl Model {
         files.chain(self.directories.keys().map(|path| entry(path, true))).collect()
     }
 
-    /// What changed until `later`, by looking at everything.
+    /// Computes the snapshot diff from `self` to `later` by comparing all entries.
     fn diff(&self, later: &Self) -> BTreeSet<(i32, Path, Path)> {
         let (before, after) = (self.entries(), later.entries());
         let (had, has): (BTreeSet<u64>, BTreeMap<u64, &Path>) =
@@ -241,7 +241,7 @@ impl Model {
         found
     }
 
-    /// Keys as S3 sees them.
+    /// Returns the keys that are visible to S3.
     fn objects(&self) -> BTreeSet<Path> {
         let markers = self.directories.iter().filter(|(_, implicit)| !**implicit);
         self.files.keys().cloned().chain(markers.map(|(path, _)| [path, &b"/"[..]].concat())).collect()
@@ -253,14 +253,14 @@ struct Test {
     model: Model,
     rng: SeededRng,
     at: (String, String),
-    /// Leads to it.
+    /// A link to the bucket.
     link: Address,
-    /// Bytes and names; 0 = none.
+    /// The bucket's byte quota and name quota. 0 means unlimited.
     quota: (u64, u64),
-    /// In the order in which they were made.
+    /// The name and model of each snapshot, in order of creation.
     snapshots: Vec<(String, Model)>,
     seen: BTreeMap<&'static str, u32>,
-    /// Directories that reads met.
+    /// The directory cache that reads use.
     known: Directories,
 }
 
@@ -273,7 +273,7 @@ impl Test {
         let link = address(&("other".to_owned(), "link".to_owned()));
         let create = CreateBucket { source: Some(address(&at)), ..bucket(link.clone(), "l", Layout::ObjectStore) };
         world.run(Command::CreateBucket(create)).unwrap();
-        // Counted from now on.
+        // Set a volume quota so that the volume's usage is tracked.
         let change = VolumeChange { quota_bytes: Some(1 << 40), ..VolumeChange::default() };
         let (volume, by) = (address(&at).volume, Caller { admin: true, ..Caller::default() });
         world.run(Command::UpdateVolume { volume, by, change }).unwrap();
@@ -294,7 +294,7 @@ impl Test {
         self.rng.below(of as u64) as usize
     }
 
-    /// One of the bucket's names.
+    /// Returns the address of either the bucket or its link, at random.
     fn way(&self) -> Address {
         if self.pick(3) == 0 { self.link.clone() } else { address(&self.at) }
     }
@@ -309,18 +309,19 @@ impl Test {
         let described = format!("{command:?}");
         let outcome = self.world.run(command);
         assert_eq!(outcome.as_ref().err(), want.as_ref(), "{described}");
-        *self.seen.entry(if want.is_none() { what } else { "refused" }).or_default() += 1;
+        *self.seen.entry(if want.is_none() { what } else { "rejected" }).or_default() += 1;
         want.is_none()
     }
 
-    /// Runs what makes the tree larger: refused by an obstacle, or else by a quota.
+    /// Runs a command that grows the tree. The command must fail with `expected` if that is set, and otherwise if it
+    /// exceeds a quota.
     fn grow(&mut self, what: &'static str, command: Command, want: Option<ErrorCode>, change: impl FnOnce(&mut Model)) {
         let mut after = self.model.clone();
         if want.is_none() {
             change(&mut after);
         }
         let ((had_bytes, had_names), (bytes, names)) = (self.model.used(), after.used());
-        // What is replaced and seen in a snapshot is kept beside.
+        // An overwritten file that is visible in a snapshot still counts toward the quota.
         let seen = |id: &u64| self.snapshots.last().is_some_and(|(_, then)| then.ids.values().any(|known| known == id));
         let replaced = self.model.files.iter().filter(|(path, _)| after.ids.get(*path) != self.model.ids.get(*path));
         let replaced: u64 = replaced.filter(|(path, _)| seen(&self.model.ids[*path])).map(|(_, length)| length).sum();
@@ -333,7 +334,7 @@ impl Test {
         }
     }
 
-    /// Bytes that snapshots keep.
+    /// Returns the bytes that are retained only for snapshots.
     fn kept(&self) -> u64 {
         let view = View::new(&self.world.store, &self.world.overlay);
         let bucket = BucketId(find_bucket(&view, &address(&self.at)).unwrap().id);
@@ -366,7 +367,7 @@ impl Test {
         }
     }
 
-    /// Says who may do what with a file or directory, or with the bucket.
+    /// Sets a random ACL on a file, a directory or the bucket.
     fn set_list(&mut self, way: Address) {
         let path = if self.pick(4) == 0 { Path::new() } else { self.path() };
         let entries = [format!("user:u{}:r[ACCESS]", self.pick(3)), format!("user:d{}:w[DEFAULT]", self.pick(3))];
@@ -377,7 +378,7 @@ impl Test {
             path => (Object::Key(way, name(path), None), self.model.ids.get(path).copied()),
         };
         let want = id.is_none().then_some(ErrorCode::KeyNotFound);
-        if self.expect("list of rights", Command::ChangeAcl { object, change }, want) {
+        if self.expect("acl", Command::ChangeAcl { object, change }, want) {
             self.model.lists.insert(id.unwrap(), list);
         }
     }
@@ -415,7 +416,7 @@ impl Test {
                     .collect();
                 let names = keys.iter().map(|key| Ok((name(key), None))).collect();
                 self.expect("delete", Command::DeleteKeys { address, keys: names, bypass: false }, None);
-                // Each is judged by what was there before the command.
+                // The command looks up each key in the state from before the command.
                 let before = self.model.objects();
                 let mut once = BTreeSet::new();
                 for key in keys.iter().filter(|key| before.contains(*key)) {
@@ -461,7 +462,7 @@ impl Test {
         self.model.pass_on();
     }
 
-    /// Who may do what, now or in a snapshot.
+    /// Checks the ACL of every entry, in the current state or in the snapshot at `prefix`.
     fn check_lists(&self, store: &NamespaceView<'_>, way: &Address, folder: &[u8], model: &Model) {
         for (path, id) in &model.ids {
             let object = Object::Key(way.clone(), name(&[folder, path].concat()), None);
@@ -476,7 +477,7 @@ impl Test {
         assert_eq!(invariants::check(store).unwrap(), Vec::<String>::new());
         let address = self.way();
         self.check_lists(store, &address, b"", &self.model);
-        // As S3 lists it, in small pages from anywhere.
+        // Check S3 listings, in small pages from random start keys.
         let objects = self.model.objects();
         for _ in 0..6 {
             let some =
@@ -505,7 +506,7 @@ impl Test {
                 }
             }
         }
-        // As it was, and what changed since.
+        // Check each snapshot's contents, and its diffs to later snapshots and to the current state.
         for (at, (snapshot, then)) in self.snapshots.iter().enumerate() {
             let folder = format!(".snapshot/{snapshot}/").into_bytes();
             self.check_lists(store, &address, &folder, then);
@@ -532,7 +533,7 @@ impl Test {
                 assert_eq!(told.collect::<BTreeSet<_>>(), then.diff(now), "{snapshot} to {later}");
             }
         }
-        // As a filesystem sees it.
+        // Check the filesystem view: content summaries and directory listings.
         for (path, length) in &self.model.files {
             assert_eq!(stat::summary(store, &address, Some(&name(path))).unwrap().length, *length);
         }
@@ -562,7 +563,7 @@ impl Test {
     }
 }
 
-/// A rename may make paths longer than new keys can be: what is there is found, moved back and deleted.
+/// A rename can make a path longer than the limit for new keys. The entry must remain readable and movable.
 #[test]
 fn what_moved_deep_is_found_there() {
     let mut test = Test::new(1);
@@ -581,12 +582,13 @@ fn what_moved_deep_is_found_there() {
     assert!(path.len() > ozone_common::limits::KEY_LENGTH_MAX);
     assert_eq!(stat::summary(&test.world.view(), &address, Some(&name(&path))).unwrap().length, 5);
     let commit = Command::CommitKey(put(address.clone(), &path, "o", "bytes"));
-    assert_eq!(test.world.run(commit).err(), Some(ErrorCode::InvalidKeyName), "a new one may not be so long");
+    assert_eq!(test.world.run(commit).err(), Some(ErrorCode::InvalidKeyName), "new keys must obey the limit");
     test.world.run(rename(&path, b"short")).unwrap();
     test.world.run(rename(b"short", &to[..4])).unwrap();
 }
 
-/// A leader that is about to hand over refuses what it executed last, and goes on in its term where nobody took over.
+/// A leader that starts a leadership transfer discards its most recent commands. If no other member takes over, the
+/// leader continues in the same term.
 #[test]
 fn a_directory_that_never_came_about_is_not_remembered() {
     for same_term in [false, true] {
@@ -625,7 +627,7 @@ fn random_trees_equal_the_model() {
         while !test.snapshots.is_empty() {
             test.snapshot(address(&test.at));
         }
-        // In the end everything goes, and the bucket with it while the rest is freed behind it.
+        // Finally, delete all entries and the bucket. Reclaiming must still empty every table afterwards.
         let address = address(&test.at);
         for path in stat::list(&test.world.view(), &address, None, b"", 0).unwrap().keys {
             let path = name(path.key.strip_suffix(b"/").unwrap_or(&path.key));
@@ -666,9 +668,7 @@ fn random_trees_equal_the_model() {
             *seen.entry(what).or_insert(0) += count;
         }
     }
-    for what in
-        ["put", "marker", "mkdir", "delete", "rename", "delete path", "quota", "list of rights", "reclaim", "refused"]
-    {
+    for what in ["put", "marker", "mkdir", "delete", "rename", "delete path", "quota", "acl", "reclaim", "rejected"] {
         assert!(seen[what] > 100, "{seen:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Mode, group, times and extended attributes: what only filesystems know of keys and directories.
+//! Filesystem attributes of keys and directories: mode, owner, group, times and extended attributes.
 
 use ozone_common::id::BucketId;
 use ozone_common::limits::{EXTENDED_ATTRIBUTES_LENGTH_MAX, EXTENDED_ATTRIBUTES_MAX};
@@ -12,14 +12,15 @@ use crate::core::keys::condition::no_key;
 use crate::core::transaction::{Tx, empty};
 use crate::tables::key::{AttributesRow, ExtendedRow, KeyRow};
 
-/// LIMIT: the end of the year 9999. Clients of S3 cannot parse a later date, and fail on the whole listing that has one.
+/// LIMIT: the latest allowed modification time, which is the end of the year 9999. S3 clients cannot parse a later
+/// date, and fail on any listing that contains one.
 const MODIFIED_MS_MAX: u64 = 253_402_300_799_999;
 
-/// Changes what is named, and leaves the rest.
+/// Updates the attributes that the request sets, and leaves the others unchanged.
 pub(crate) fn set(tx: &mut Tx<'_>, set: SetAttributes) -> Result<Op, Stop> {
     let SetAttributes { address, path, owner, .. } = &set;
     if set.modified_ms.is_some_and(|ms| ms > MODIFIED_MS_MAX) {
-        return Err(Error::invalid(format!("`{path}`: a modification time must be in the years 1970 to 9999")).into());
+        return Err(Error::invalid(format!("modification time of `{path}` must be in the years 1970 to 9999")).into());
     }
     let bucket = tx.bucket(address)?;
     let id = BucketId(bucket.id);
@@ -41,7 +42,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, set: SetAttributes) -> Result<Op, Stop> {
             None => row.owner,
         },
         attributes: (attributes != AttributesRow::default()).then_some(attributes),
-        // Somebody cares for it.
+        // Make the directory explicit, so that its attributes are not lost with its last key.
         implicit: false,
         ..row
     };
@@ -53,7 +54,7 @@ fn changed(row: AttributesRow, set: &SetAttributes) -> Result<AttributesRow, Err
     let mut extended = row.extended;
     for name in &set.removed {
         let at = extended.iter().position(|row| row.name == *name).ok_or_else(|| {
-            Error::new(ErrorCode::AttributeNotFound, format!("`{}` has no attribute `{name}`", set.path))
+            Error::new(ErrorCode::AttributeNotFound, format!("`{}` has no extended attribute `{name}`", set.path))
         })?;
         extended.remove(at);
     }
@@ -65,7 +66,8 @@ fn changed(row: AttributesRow, set: &SetAttributes) -> Result<AttributesRow, Err
     let length: usize = extended.iter().map(|row| row.name.len() + row.value.len()).sum();
     if extended.len() > EXTENDED_ATTRIBUTES_MAX || length > EXTENDED_ATTRIBUTES_LENGTH_MAX {
         let text = format!(
-            "{} extended attributes of {length} bytes; {EXTENDED_ATTRIBUTES_MAX} of {EXTENDED_ATTRIBUTES_LENGTH_MAX} are the most",
+            "{} extended attributes totaling {length} bytes exceed the maximum of \
+             {EXTENDED_ATTRIBUTES_MAX} attributes or {EXTENDED_ATTRIBUTES_LENGTH_MAX} bytes",
             extended.len()
         );
         return Err(Error::new(ErrorCode::MetadataTooLarge, text));
@@ -136,7 +138,7 @@ mod tests {
         assert_eq!(now.extended, [("user.a".to_owned(), value(3))].into());
         assert_eq!(status("d").attributes.unwrap().mode, Some(0o1777));
 
-        // At the bounds, and one beyond.
+        // Test each limit and the first value beyond it.
         for (ms, refusal) in [(MODIFIED_MS_MAX, None), (MODIFIED_MS_MAX + 1, Some(ErrorCode::InvalidArgument))] {
             let outcome = world.run(Command::SetAttributes(SetAttributes { modified_ms: Some(ms), ..none.clone() }));
             assert_eq!(outcome.err(), refusal);

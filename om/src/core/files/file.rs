@@ -1,11 +1,13 @@
-//! Files that are written to while others read them: opened, appended to, synced, closed.
+//! Open files, which readers can read while a writer appends to them.
 //!
 //! ```text
-//!  open ──▶ lease ── sync: from now on everybody reads the bytes ──▶ lease ── close, recover, hard limit ──▶ closed, as synced last
-//!             └── deleted, replaced: the lease ends with the file, and the writer learns of it at its next sync
+//!  open ──▶ leased ── close, lease recovery or hard limit ──▶ closed, with the data of the last sync
+//!             ├── sync: the new data becomes visible to all readers, and the file stays leased
+//!             └── delete or overwrite: the lease ends, and the writer's next sync fails
 //! ```
-//! A lease belongs to the file and not to its path, so a rename takes nothing from the writer. It ends by a logged command only. Bytes that were never synced are in
-//! blocks of the writer's grants, and go with these.
+//!
+//! A lease belongs to the file, not to its path, so a rename does not affect the writer. Only a logged command ends a
+//! lease. Data that was never synced is in blocks of the writer's grants, and is freed when these grants end.
 
 use std::ops::Bound;
 
@@ -34,12 +36,12 @@ use crate::tables::key::{self, KeyRow};
 use crate::tables::open::{self, HolderRow, OpenRow};
 use crate::tables::{corrupt, decode, encode, value};
 
-/// Makes a file, or takes one to append to it, and gives its lease.
+/// Creates a file or opens one for appending, and gives the writer a lease on the file.
 pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, Stop> {
     let OpenFile { address, path, holder, mode, facts, only_last, call } = request;
     let bucket = tx.bucket(&address)?;
     let id = BucketId(bucket.id);
-    version::require_none(&bucket, "an open file", "write the key whole")?;
+    version::require_none(&bucket, "an open file", "write the whole key in one commit")?;
     let (name, row) = match mode {
         OpenMode::Append => {
             let found = find_either(tx.view, &bucket, path.as_bytes(), None)?;
@@ -48,8 +50,8 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, Stop> {
                 return Err(Error::new(ErrorCode::NotAFile, format!("`{path}` is a directory")).into());
             }
             if row.encryption().is_some() {
-                // What came behind them would be read as if it were encrypted too.
-                let message = format!("`{path}` is encrypted: nothing can be appended to it");
+                // Readers would try to decrypt the appended plaintext.
+                let message = format!("cannot append to `{path}` because it is encrypted");
                 return Err(Error::new(ErrorCode::NotSupported, message).into());
             }
             if is_opened_by(tx.view, id, &row, call)? {
@@ -66,7 +68,7 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, Stop> {
             }
             let (place, there) = tx.make_place(&bucket, &path, true)?;
             if bucket.layout() == Layout::FileSystemOptimized && place.name.ends_with(b"/") {
-                return Err(Error::new(ErrorCode::NotAFile, format!("`{path}` names a directory")).into());
+                return Err(Error::new(ErrorCode::NotAFile, format!("`{path}` is a directory path")).into());
             }
             if let Some(row) = &there
                 && is_opened_by(tx.view, id, row, call)?
@@ -74,7 +76,7 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, Stop> {
                 return describe(tx.view, &bucket, &path, row);
             }
             if there.is_some() && mode == OpenMode::Create {
-                return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{path}` exists already")).into());
+                return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{path}` already exists")).into());
             }
             let row = KeyRow {
                 generation: tx.stamp.sequence,
@@ -99,69 +101,70 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, Stop> {
     describe(tx.view, &bucket, &path, &row)
 }
 
-/// Whether an earlier attempt of a call got the lease that a file has.
+/// Returns whether the file's current lease was acquired by an earlier attempt of the call `call_id`.
 fn is_opened_by(view: &dyn Read, bucket: BucketId, row: &KeyRow, call: u64) -> Result<bool, Stop> {
     Ok(call != 0 && row.lease != 0 && open::get(view, bucket, row.lease)?.is_some_and(|open| open.call == call))
 }
 
-/// An open file, for its writer.
+/// Builds the response that describes an open file to its writer.
 fn describe(view: &dyn Read, bucket: &BucketRow, path: &KeyName, row: &KeyRow) -> Result<Op, Stop> {
     let (inline, inline_crc32c) = value::get(view, BucketId(bucket.id), row)?.unzip();
     let info = Some(key_info(path.to_shared(), row, bucket, true));
     Ok(Op::FileOpened(om::FileOpened { info, inline: inline.unwrap_or_default(), inline_crc32c }))
 }
 
-/// The file of a lease, by where it is now.
+/// Returns the lease row, the current path and the entry of the file that `lease` belongs to.
 ///
 /// # Errors
-/// `LeaseEnded`; `KeyNotFound` where a directory above it was deleted.
+/// - `LeaseEnded` if the file was closed, replaced or deleted.
+/// - `KeyNotFound` if an ancestor directory was deleted.
 fn opened(view: &NamespaceView<'_>, bucket: &BucketRow, lease: u64) -> Result<(OpenRow, KeyName, Entry), Stop> {
     let id = BucketId(bucket.id);
     let ended =
         || Error::new(ErrorCode::LeaseEnded, format!("lease {lease} has ended: the file was closed or replaced"));
     let row = open::get(view, id, lease)?.ok_or_else(ended)?;
-    let deleted = || Error::new(ErrorCode::KeyNotFound, "the file was deleted while it was written to");
+    let deleted = || Error::new(ErrorCode::KeyNotFound, "the file was deleted while it was open for writing");
     let path = path_of(view, bucket, &row.name)?.ok_or_else(deleted)?;
     let entry = find(view, bucket, &path, None)?.filter(|entry| entry.row.lease == lease).ok_or_else(ended)?;
     Ok((row, KeyName::new(path)?, entry))
 }
 
-/// The path of a row that is there; `None` where nothing leads to it.
+/// Returns the full path of an existing row, or `None` if an ancestor directory was deleted.
 fn path_of(view: &dyn Read, bucket: &BucketRow, name: &[u8]) -> Result<Option<Vec<u8>>, Stop> {
     if bucket.layout() == Layout::ObjectStore {
         return Ok(Some(name.to_vec()));
     }
     let (above, part) =
-        name.split_first_chunk::<8>().ok_or_else(|| corrupt(open::TABLE, "a name without directory"))?;
+        name.split_first_chunk::<8>().ok_or_else(|| corrupt(open::TABLE, "row name has no directory ID"))?;
     let above = directory_path(view, BucketId(bucket.id), DirectoryId(u64::from_be_bytes(*above)), u64::MAX)?;
     Ok(above.map(|above| [&above, part].concat()))
 }
 
-/// Adds bytes to an open file, and closes it where that is asked for.
+/// Adds data to an open file, and closes the file if the request says so.
 pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, Stop> {
     let bucket = tx.bucket(&sync.address)?;
     let id = BucketId(bucket.id);
-    version::require_none(&bucket, "an open file", "write the key whole")?;
+    version::require_none(&bucket, "an open file", "write the whole key in one commit")?;
     let (open, path, Entry { place, row: was }) = opened(tx.view, &bucket, sync.lease)?;
     tx.allows(&Need { object: Object::Key(sync.address.clone(), path, None), right: Right::Write })?;
     if (1..open.epoch).contains(&sync.epoch) {
-        return Err(Error::new(ErrorCode::StaleEpoch, "the file's writer goes on through another gateway").into());
+        return Err(Error::new(ErrorCode::StaleEpoch, "the writer resumed the file through another gateway").into());
     }
     if sync.concat != 0 && sync.concat == was.last_concat {
-        return Err(Error::new(ErrorCode::PreconditionFailed, "the concat is a repeat").into());
+        return Err(Error::new(ErrorCode::PreconditionFailed, "this concat was already applied").into());
     }
     tx.renew(&open.holder)?;
     let is_inline = matches!(sync.data, Data::Inline(_));
     if is_inline && !sync.close {
-        return Err(Error::invalid("inline bytes are for a file that is closed").into());
+        return Err(Error::invalid("inline data is allowed only when closing a file").into());
     }
     let mut row = was.clone();
     if sync.length != 0 || sync.anew {
-        // Inline bytes come again with what is appended to them.
+        // To append to an inline file, the writer sends the old data again together with the new data.
         let anew = sync.anew || was.length == 0 || was.inline_copies != 0;
         let end = if anew { 0 } else { was.length - was.last_blocks(sync.replaces)? };
         if sync.offset != end {
-            let message = format!("bytes from {} on for a file that goes on at {end}", sync.offset);
+            let message = format!("sync starts at offset {}, but the expected offset is {end}", sync.offset);
             return Err(Error::invalid(message).into());
         }
         if anew {
@@ -193,7 +196,7 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, Stop> {
             tx.put_entry(id, &place, &row)?;
         } else {
             let Data::Blocks { blocks, grants } = sync.data else {
-                return Err(Error::invalid("inline bytes for a file that has others").into());
+                return Err(Error::invalid("cannot append inline data to a file that is stored in blocks").into());
             };
             claim(tx, sync.holder, was.replication(), &grants, &blocks, sync.length)?;
             let more = More { blocks: &blocks, length: sync.length, sum: None, replaces: sync.replaces };
@@ -212,13 +215,15 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, Stop> {
     Ok(Op::KeyCommitted(om::KeyCommitted { generation, modified_ms, replaced: true, ..Default::default() }))
 }
 
-/// Tells a writer how far its file is. It stays so until a sync of `epoch` or later: a gateway that the writer has left may still try one.
+/// Returns the current state of an open file to its writer, and rejects later syncs with an epoch below `epoch`.
+///
+/// This keeps the returned state valid, even if a gateway that the writer has abandoned still attempts a sync.
 pub(crate) fn resume(tx: &mut Tx<'_>, address: &Address, lease: u64, holder: &str, epoch: u64) -> Result<Op, Stop> {
     let bucket = tx.bucket(address)?;
     let (open, path, entry) = opened(tx.view, &bucket, lease)?;
     tx.allows(&Need { object: Object::Key(address.clone(), path.clone(), None), right: Right::Write })?;
     if open.holder != holder {
-        return Err(Error::new(ErrorCode::LeaseEnded, format!("`{holder}` does not have lease {lease}")).into());
+        return Err(Error::new(ErrorCode::LeaseEnded, format!("`{holder}` does not hold lease {lease}")).into());
     }
     if epoch > open.epoch {
         tx.batch.put(open::TABLE, open::key(BucketId(bucket.id), lease), encode(&OpenRow { epoch, ..open }));
@@ -226,7 +231,7 @@ pub(crate) fn resume(tx: &mut Tx<'_>, address: &Address, lease: u64, holder: &st
     describe(tx.view, &bucket, &path, &entry.row)
 }
 
-/// Closes a file as it was synced last, whoever has it open. One that is closed stays so.
+/// Closes a file at its last synced length, regardless of which writer has it open. Does nothing for a closed file.
 pub(crate) fn recover(tx: &mut Tx<'_>, address: &Address, path: &KeyName) -> Result<Op, Stop> {
     let bucket = tx.bucket(address)?;
     let id = BucketId(bucket.id);
@@ -238,7 +243,7 @@ pub(crate) fn recover(tx: &mut Tx<'_>, address: &Address, path: &KeyName) -> Res
     Ok(empty())
 }
 
-/// A writer was heard of.
+/// Renews the leases of a writer. Does nothing if the writer has no open files.
 pub(crate) fn renew(tx: &mut Tx<'_>, holder: &str) -> Result<Op, Stop> {
     if open::holder(tx.view, holder)?.is_some() {
         tx.renew(holder)?;
@@ -246,7 +251,7 @@ pub(crate) fn renew(tx: &mut Tx<'_>, holder: &str) -> Result<Op, Stop> {
     Ok(empty())
 }
 
-/// Closes those of the files whose writers were silent for `silent_ms`.
+/// Closes each of `files` whose writer has not renewed its leases for at least `idle_ms`.
 pub(crate) fn expire(tx: &mut Tx<'_>, files: &[(BucketId, u64)], silent_ms: u64) -> Result<Op, Stop> {
     for (bucket, lease) in files {
         let Some(row) = open::get(tx.view, *bucket, *lease)? else { continue };
@@ -261,11 +266,11 @@ pub(crate) fn expire(tx: &mut Tx<'_>, files: &[(BucketId, u64)], silent_ms: u64)
     Ok(empty())
 }
 
-/// Writers as a command leaves them.
+/// The rows of lease holders by name, as updated by the current command.
 pub(crate) type Holders = std::collections::BTreeMap<String, HolderRow>;
 
 impl Tx<'_> {
-    /// Puts a row that differs from the one there by its lease alone, of which no snapshot tells.
+    /// Writes a row in which only lease fields changed. Snapshots do not record leases, so the old row is not retained.
     fn put_lease(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) {
         self.batch.put(key::TABLE, key::key(bucket, name), encode(row));
     }
@@ -290,23 +295,23 @@ impl Tx<'_> {
         Ok(self.holder(holder)?.renewed_ms.saturating_add(silent_ms) <= now_ms)
     }
 
-    /// Ends the lease of a file whose writer is silent.
+    /// Ends the file's lease, if it has one, so that another writer can open the file.
     ///
     /// # Errors
-    /// `LeaseHeld` where it is not.
+    /// `LeaseHeld` if the current holder has renewed the lease within the soft limit.
     fn take_lease(&mut self, bucket: BucketId, path: &KeyName, row: &KeyRow) -> Result<(), Stop> {
         if row.lease == 0 {
             return Ok(());
         }
         let held = open::get(self.view, bucket, row.lease)?.unwrap_or_default();
         if !self.is_silent(&held.holder, self.settings.lease_soft_limit_ms)? {
-            let text = format!("`{path}` is open by `{}`", held.holder);
+            let text = format!("`{path}` is already open for writing by `{}`", held.holder);
             return Err(Error::new(ErrorCode::LeaseHeld, text).into());
         }
         self.end_lease(bucket, row.lease)
     }
 
-    /// A file is not open any more, or is no more; 0 = it was not open.
+    /// Ends the lease of a file that was closed or deleted. Does nothing if `lease` is 0.
     pub fn end_lease(&mut self, bucket: BucketId, lease: u64) -> Result<(), Stop> {
         if lease == 0 {
             return Ok(());
@@ -318,7 +323,7 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// An open file got another name.
+    /// Records the new row name of a renamed open file. Does nothing if `lease` is 0.
     pub fn move_lease(&mut self, bucket: BucketId, lease: u64, name: &[u8]) -> Result<(), Stop> {
         if lease != 0
             && let Some(row) = open::get(self.view, bucket, lease)?
@@ -330,7 +335,7 @@ impl Tx<'_> {
     }
 }
 
-/// A page of open files, by bucket and lease; of one bucket, or of all.
+/// Returns one page of the open files of one bucket or of all buckets, ordered by bucket ID and lease ID.
 pub(crate) fn list(
     view: &dyn Read,
     address: Option<&Address>,
@@ -350,11 +355,11 @@ pub(crate) fn list(
             break;
         }
         let row: OpenRow = decode(open::TABLE, value)?;
-        // What is in a deleted directory is open until that is freed.
+        // A file in a deleted directory keeps its lease until the directory is freed. Skip such files.
         let Some(bucket) = bucket::by_id(view, id)? else { continue };
         let Some(path) = path_of(view, &bucket, &row.name)? else { continue };
         let name = view.get(bucket::NAMES, &bucket::name_key(id))?;
-        let name = name.ok_or_else(|| corrupt(bucket::NAMES, format_args!("no bucket of id {id}")))?;
+        let name = name.ok_or_else(|| corrupt(bucket::NAMES, format_args!("no name for bucket {id}")))?;
         let (volume, bucket) = bucket::split(&name)?;
         page.files.push(om::OpenFileInfo {
             bucket: Some(om::BucketAddress { volume: volume.to_owned(), bucket: bucket.to_owned() }),

@@ -1,4 +1,5 @@
-//! Files that several writers open, append to, sync, lose and rename, against a plain model; in buckets of both layouts.
+//! Compares open files with a simple model, in both bucket layouts. Several writers randomly open, append to, sync and
+//! rename files, and lose their leases.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,28 +28,28 @@ struct File {
     inline: Option<Bytes>,
     length: u64,
     lease: u64,
-    /// Number of the command that wrote the first of its bytes.
+    /// The sequence number of the command that wrote the file's first bytes.
     since: u64,
-    /// How many of its blocks any snapshot ever showed.
+    /// The number of the file's blocks that were visible in the latest snapshot taken, even if it has been deleted.
     shown: usize,
 }
 
 #[derive(Clone, Default)]
 struct Model {
     files: BTreeMap<String, File>,
-    /// Of which writer each lease is. What is in a deleted directory keeps its own for a while.
+    /// The writer that holds each lease. The OM keeps the leases in a deleted directory until it frees the directory.
     leases: BTreeMap<u64, usize>,
     renewed_ms: [u64; 2],
     snapshots: BTreeMap<String, BTreeMap<String, File>>,
-    /// Blocks not used yet, of which grant.
+    /// The unused blocks, as pairs of block ID and grant ID.
     free: Vec<(u64, u64)>,
     granted: BTreeSet<u64>,
-    /// Every lease that ever was, for late writers.
+    /// Every lease ever issued, so that the test can send syncs for leases that have ended.
     known: Vec<u64>,
 }
 
 impl Model {
-    /// A file leaves its path, or what it was there is replaced.
+    /// Removes the file at `path` and ends its lease, as a delete or an overwrite does.
     fn remove(&mut self, path: &str) -> Option<File> {
         let file = self.files.remove(path)?;
         self.leases.remove(&file.lease);
@@ -96,7 +97,7 @@ impl Test {
         PATHS[self.world.pick(PATHS.len())].to_owned()
     }
 
-    /// Some blocks of seven bytes each.
+    /// Takes one to three blocks of seven bytes each, acquiring a new grant if necessary.
     fn blocks(&mut self) -> (Vec<Block>, Vec<GrantId>) {
         let count = 1 + self.world.pick(3);
         if self.model.free.len() < count {
@@ -111,7 +112,9 @@ impl Test {
                 life_ms: u64::MAX / 2,
                 min_replicas: 2,
             };
-            let Ok(Reply::Grant(grant)) = self.world.run(Command::AcquireGrant(acquire)) else { panic!("no grant") };
+            let Ok(Reply::Grant(grant)) = self.world.run(Command::AcquireGrant(acquire)) else {
+                panic!("failed to acquire a grant")
+            };
             self.model.free = (0..40).map(|at| (container << 24 | at, grant.id)).collect();
             self.model.granted.extend(self.model.free.iter().map(|(block, _)| *block));
         }
@@ -163,7 +166,7 @@ impl Test {
             Some((path, file)) => (path.clone(), file.clone()),
             None => {
                 let sync = self.syncing(lease, 0, 0, Data::Inline(Bytes::new()), true, false);
-                // In a directory that was deleted, or closed.
+                // The file was closed, or its directory was deleted.
                 let outcome = self.world.run(sync);
                 assert!(matches!(outcome, Err(ErrorCode::LeaseEnded | ErrorCode::KeyNotFound)), "{outcome:?}");
                 return;
@@ -203,7 +206,8 @@ impl Test {
         let left = file.blocks.len() - request.replaces;
         let mut shown = self.model.snapshots.values().flat_map(BTreeMap::values).filter(|old| old.since == file.since);
         let is_shown = request.replaces != 0 && shown.any(|old| left < old.blocks.len());
-        // What a snapshot showed that is gone by now is not always known to be free of it.
+        // The OM cannot always tell that blocks of a deleted snapshot are in no other snapshot. It may then accept or
+        // reject the sync, so the test skips this case.
         let was_shown = request.replaces != 0 && left < file.shown && !self.model.snapshots.is_empty();
         let refused = match (refused, is_shown) {
             (true, _) => Some(ErrorCode::InvalidArgument),
@@ -247,7 +251,7 @@ impl Test {
     fn rename(&mut self) {
         let address = self.address.clone();
         if self.has_directories && self.world.chance(2) {
-            // With all that is in it; writers go on.
+            // Rename a directory with its contents. The writers keep their leases.
             let (from, to) = if self.world.chance(2) { ("d", "e") } else { ("e", "d") };
             let rename = Rename::plain(address, name(from.as_bytes()), name(to.as_bytes()), true);
             if self.world.run(Command::Rename(rename)).is_ok() {
@@ -358,7 +362,7 @@ impl Test {
             let key = name(format!("{folder}{path}").as_bytes());
             let found = read::find_key(&self.world.view(), &self.address, &key, read::Wanted::default());
             let Some(file) = files.get(path) else {
-                assert!(found.is_err(), "{key} should not be there");
+                assert!(found.is_err(), "{key} should not exist");
                 continue;
             };
             let found = read::describe_key(&self.world.store, &key, &found.unwrap(), true).unwrap();
@@ -430,7 +434,7 @@ fn random_writers_equal_the_model() {
     for what in ["open", "sync", "rename", "delete", "recover"] {
         for done in [true, false] {
             let count = seen.get(&(what, done)).copied().unwrap_or(0);
-            assert!(count >= 50, "`{what}` with success {done}: {count} times");
+            assert!(count >= 50, "`{what}` with success={done} ran only {count} times");
         }
     }
 }
@@ -450,7 +454,7 @@ fn a_writer_goes_on_through_another_gateway_and_the_first_adds_nothing_more() {
             Command::OpenFile(OpenFile { address, path, holder: holder(0), mode, facts, only_last: false, call })
         };
         let first = test.expect("open", open(7), None);
-        assert_eq!(test.expect("again", open(7), None), first);
+        assert_eq!(test.expect("retry", open(7), None), first);
         test.expect("another thread of that writer", open(8), Some(refusal));
         let Some(Reply::FileOpened(om::FileOpened { info: Some(om::KeyInfo { lease, .. }), .. })) = first else {
             panic!()
@@ -460,7 +464,7 @@ fn a_writer_goes_on_through_another_gateway_and_the_first_adds_nothing_more() {
             |writer, epoch| Command::ResumeFile { address: address.clone(), lease, holder: holder(writer), epoch };
         test.expect("another writer", resume(1, 9), Some(ErrorCode::LeaseEnded));
         test.expect("resume", resume(0, 2), None);
-        test.expect("a look", resume(0, 0), None);
+        test.expect("resume with epoch 0", resume(0, 0), None);
         let mut offset = 0;
         for (epoch, refusal) in [(1, Some(ErrorCode::StaleEpoch)), (2, None), (3, None)] {
             let (blocks, grants) = test.blocks();
@@ -485,7 +489,7 @@ fn a_writer_goes_on_through_another_gateway_and_the_first_adds_nothing_more() {
     }
 }
 
-/// Opens the file `a`, and returns its lease.
+/// Opens the file `a` and returns its lease.
 fn open_a(test: &mut Test, mode: OpenMode) -> u64 {
     let (address, path, facts) = (test.address.clone(), name(b"a"), Facts::default());
     let open = OpenFile { address, path, holder: holder(0), mode, facts, only_last: false, call: 0 };
@@ -493,7 +497,7 @@ fn open_a(test: &mut Test, mode: OpenMode) -> u64 {
     test.world.sequence
 }
 
-/// Adds blocks to a file and closes it. Returns how the file `a` is described then.
+/// Adds blocks to the file `a`, closes the file and returns its status.
 fn close_a(test: &mut Test, lease: u64, offset: u64) -> om::KeyInfo {
     let (blocks, grants) = test.blocks();
     let sync = test.syncing(lease, offset, 7 * blocks.len() as u64, Data::Blocks { blocks, grants }, true, false);
@@ -528,7 +532,7 @@ fn a_conditional_delete_spares_a_file_that_was_opened_appended_to_or_replaced() 
         let third = close_a(&mut test, lease, 0);
         test.expect("replaced", delete(second.generation), changed);
         test.expect("unchanged", delete(third.generation), None);
-        test.expect("gone", delete(third.generation), Some(ErrorCode::KeyNotFound));
+        test.expect("already deleted", delete(third.generation), Some(ErrorCode::KeyNotFound));
     }
 }
 
@@ -559,9 +563,9 @@ fn a_repeated_concat_appends_nothing() {
         ("plain append", 0, false, None),
         ("late repeat", 7, false, repeat),
         ("another concat", 8, false, None),
-        ("its repeat", 8, false, repeat),
+        ("repeat of the other concat", 8, false, repeat),
         ("truncate", 0, true, None),
-        ("concat of what was cut off", 8, false, None),
+        ("same concat after truncate", 8, false, None),
     ] {
         let lease = open_a(&mut test, OpenMode::Append);
         let offset = if anew { 0 } else { status_of_a(&test).length };

@@ -1,4 +1,4 @@
-//! Conditions on the key that is there at the moment of a change (S3, "Conditional requests").
+//! Evaluates a command's preconditions against the existing key (see "Conditional requests" in the S3 User Guide).
 
 use ozone_common::name::KeyName;
 use ozone_common::{Error, ErrorCode};
@@ -6,39 +6,39 @@ use ozone_common::{Error, ErrorCode};
 use crate::core::command::Conditions;
 use crate::tables::key::KeyRow;
 
-/// There is no such key.
+/// Returns the error for a key that does not exist.
 pub(crate) fn no_key(key: &KeyName) -> Error {
     Error::new(ErrorCode::KeyNotFound, format!("key `{key}` does not exist"))
 }
 
 impl Conditions {
-    /// Judges them.
+    /// Checks the preconditions against the key's row, which is `None` if the key does not exist.
     ///
     /// # Errors
-    /// `KeyAlreadyExists`, `KeyNotFound`, `PreconditionFailed`, `KeyChanged`: the first that does not hold.
+    /// `KeyAlreadyExists`, `KeyNotFound`, `PreconditionFailed` or `KeyChanged`, for the first precondition that fails.
     pub fn check(&self, key: &KeyName, existing: Option<&KeyRow>) -> Result<(), Error> {
         let Some(row) = existing else {
             let needs_one = self.if_present || self.if_match.is_some() || self.if_generation != 0;
             return if needs_one { Err(no_key(key)) } else { Ok(()) };
         };
         if self.if_absent {
-            return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("key `{key}` exists already")));
+            return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("key `{key}` already exists")));
         }
         if let Some((md5, parts)) = &self.if_match
             && (*md5 != row.etag_md5 || *parts != row.etag_parts || md5.is_empty())
         {
-            let message = format!("key `{key}` has another etag than the condition names");
+            let message = format!("ETag of key `{key}` does not match the If-Match condition");
             return Err(Error::new(ErrorCode::PreconditionFailed, message));
         }
         if let Some((md5, parts)) = &self.unless
             && *md5 == row.etag_md5
             && *parts == row.etag_parts
         {
-            let message = format!("key `{key}` has the etag that it must not have");
+            let message = format!("ETag of key `{key}` matches the If-None-Match condition");
             return Err(Error::new(ErrorCode::PreconditionFailed, message));
         }
         if self.if_generation != 0 && self.if_generation != row.written() {
-            let message = format!("key `{key}` is of generation {}, not {}", row.written(), self.if_generation);
+            let message = format!("key `{key}` has generation {}, expected {}", row.written(), self.if_generation);
             return Err(Error::new(ErrorCode::KeyChanged, message));
         }
         Ok(())

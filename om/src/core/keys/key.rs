@@ -1,4 +1,4 @@
-//! Keys: the one-commit PUT, and deletes as S3 has them.
+//! Commands that commit, append to and delete keys, with S3 semantics. A PUT takes a single commit.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,13 +31,13 @@ use crate::tables::usage::UsageRow;
 use crate::tables::value;
 use crate::tables::version::{VersionId, VersionRow};
 
-/// Makes or replaces a key.
+/// Creates or replaces a key, or appends to one.
 pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, Stop> {
     let bucket = tx.bucket(&commit.address)?;
     let id = BucketId(bucket.id);
     if commit.bucket.is_some_and(|written_for| written_for != id) {
-        // Durability and replication of the bytes are those of a bucket that is no more.
-        let message = format!("bucket `{}` was made anew since its bytes were written", commit.address);
+        // The data was written with the durability and replication of a bucket that has since been deleted.
+        let message = format!("bucket `{}` was deleted and recreated during the write", commit.address);
         return Err(Error::new(ErrorCode::BucketChanged, message).into());
     }
     if commit.append {
@@ -47,7 +47,7 @@ pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, Stop> {
     commit.conditions.check(&commit.key, existing.as_ref().filter(|row| !row.implicit))?;
     object_lock::check_new(&bucket, commit.facts.meta.as_ref(), tx.stamp.now_ms)?;
     if commit.length > OBJECT_LENGTH_MAX {
-        let message = format!("an object of {} bytes; {OBJECT_LENGTH_MAX} are the most", commit.length);
+        let message = format!("object size of {} bytes exceeds the maximum of {OBJECT_LENGTH_MAX}", commit.length);
         return Err(Error::new(ErrorCode::TooLarge, message).into());
     }
     let replication = commit.facts.replication.unwrap_or_else(|| key::replication_of(bucket.replication));
@@ -75,7 +75,7 @@ pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, Stop> {
         if row.length != 0 {
             return Err(Error::new(
                 ErrorCode::NotAFile,
-                format!("`{}` names a directory, which has no bytes", commit.key),
+                format!("`{}` is a directory path and cannot contain data", commit.key),
             )
             .into());
         }
@@ -87,20 +87,20 @@ pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, Stop> {
     Ok(Op::KeyCommitted(made))
 }
 
-/// Puts bytes behind those of a key, in one step: whoever reads it sees all of them or none.
+/// Appends data to a key atomically: a reader sees either all of the new data or none of it.
 fn append(tx: &mut Tx<'_>, bucket: &BucketRow, commit: CommitKey) -> Result<Op, Stop> {
     let key = &commit.key;
-    version::require_none(bucket, "appending to a key", "write it whole")?;
+    version::require_none(bucket, "appending to a key", "write the whole key in one commit")?;
     let Entry { place, row } = find_object(tx.view, bucket, key.as_bytes(), None)?.ok_or_else(|| no_key(key))?;
     commit.conditions.check(key, Some(&row))?;
     if row.lease != 0 {
-        return Err(Error::new(ErrorCode::LeaseHeld, format!("`{key}` is written to as a file")).into());
+        return Err(Error::new(ErrorCode::LeaseHeld, format!("cannot append to `{key}`: it is an open file")).into());
     }
     let Data::Blocks { blocks, grants } = commit.data else {
-        return Err(Error::invalid("inline bytes cannot be appended").into());
+        return Err(Error::invalid("cannot append inline data").into());
     };
     if row.directory != 0 || row.inline_copies != 0 || row.encryption().is_some() {
-        let message = format!("`{key}` has no blocks of plain bytes, behind which others could go");
+        let message = format!("cannot append to `{key}`: it is a directory, an inline value or encrypted");
         return Err(Error::new(ErrorCode::NotSupported, message).into());
     }
     let id = BucketId(bucket.id);
@@ -114,19 +114,19 @@ fn append(tx: &mut Tx<'_>, bucket: &BucketRow, commit: CommitKey) -> Result<Op, 
     Ok(Op::KeyCommitted(made))
 }
 
-/// What goes behind the bytes of a key.
+/// The blocks to append to a key.
 pub(crate) struct More<'a> {
-    /// Claimed.
+    /// The new blocks, which the caller has already claimed from their grants.
     pub blocks: &'a [Block],
-    /// Their bytes together.
+    /// The total length of the new blocks in bytes.
     pub length: u64,
-    /// Theirs.
+    /// The checksum of the new data.
     pub sum: Option<&'a ChecksumRow>,
-    /// They hold the bytes of so many of the key's last blocks too, whose place they take.
+    /// The number of blocks at the end of the key that the new blocks replace. The new blocks include their data.
     pub replaces: usize,
 }
 
-/// The fields of a [`KeyRow`] that locate its bytes.
+/// The fields of a [`KeyRow`] that locate the key's data.
 #[derive(Default)]
 pub(crate) struct Stored {
     pub slices: Vec<Slice>,
@@ -135,17 +135,19 @@ pub(crate) struct Stored {
 }
 
 impl Tx<'_> {
-    /// Writes the row of a key behind whose bytes others go. Their checksum joins the key's, where that can be.
+    /// Appends blocks to a key, and writes and returns the new row. Combines the old and new checksums if possible.
     ///
     /// # Errors
-    /// `TooLarge`: too many bytes, or blocks. `ContainsSnapshot`: blocks are to be replaced that a snapshot may show.
+    /// - `TooLarge` if the key would have too many bytes or blocks.
+    /// - `ContainsSnapshot` if a block that is to be replaced may be visible in a snapshot.
     pub fn append(&mut self, bucket: BucketId, place: &Place, was: &KeyRow, more: More<'_>) -> Result<KeyRow, Stop> {
         let More { blocks, length, sum, replaces } = more;
         if was.length.saturating_add(length) > OBJECT_LENGTH_MAX
             || was.slices.len() + blocks.len() > BLOCKS_PER_COMMIT_MAX
         {
             let message = format!(
-                "more than {OBJECT_LENGTH_MAX} bytes or {BLOCKS_PER_COMMIT_MAX} blocks, of which each append makes one"
+                "the key would exceed the maximum of {OBJECT_LENGTH_MAX} bytes or {BLOCKS_PER_COMMIT_MAX} blocks \
+                 (each append adds a block)"
             );
             return Err(Error::new(ErrorCode::TooLarge, message).into());
         }
@@ -163,7 +165,7 @@ impl Tx<'_> {
             let left = (row.slices.len() + 1).saturating_sub(replaces);
             let is_shown = row.shown == 0 || left < row.shown as usize;
             if is_shown && self.last_snapshot(bucket)? >= row.generation {
-                let text = "a snapshot may show the blocks that are to be replaced";
+                let text = "cannot replace blocks that may be part of a snapshot";
                 return Err(Error::new(ErrorCode::ContainsSnapshot, text).into());
             }
             self.free_slices(&row.drop_last(replaces)?);
@@ -178,10 +180,13 @@ impl Tx<'_> {
         Ok(row)
     }
 
-    /// Takes the bytes of a generation of a key that this command makes: its slices, or how many copies of its inline value count.
+    /// Claims the blocks, or stores the inline value, of the key generation that this command creates. Returns the row
+    /// fields that locate the data.
     ///
     /// # Errors
-    /// As [`claim`]; `InvalidArgument`, `TooLarge`: inline bytes of another length, or more than the bucket takes.
+    /// - The errors of [`claim`], for blocks.
+    /// - `InvalidArgument` if the inline value's length differs from `length`.
+    /// - `TooLarge` if the inline value is larger than the bucket allows.
     pub(crate) fn take_data(
         &mut self,
         bucket: &BucketRow,
@@ -199,11 +204,12 @@ impl Tx<'_> {
             Data::Inline(bytes) => {
                 let most = read::inline_max_of(self.settings.inline_max, bucket, replication, members);
                 if bytes.len() as u64 != length {
-                    let message = format!("{} inline bytes for a key of {length}", bytes.len());
+                    let message = format!("inline data has {} bytes, but the key length is {length}", bytes.len());
                     return Err(Error::invalid(message).into());
                 }
                 if length > u64::from(most) {
-                    let message = format!("{length} inline bytes; the bucket takes {most} now");
+                    let message =
+                        format!("inline data of {length} bytes exceeds the bucket's current maximum of {most}");
                     return Err(Error::new(ErrorCode::TooLarge, message).into());
                 }
                 if bytes.is_empty() {
@@ -218,7 +224,7 @@ impl Tx<'_> {
     }
 }
 
-/// Removes a key, or a version of it.
+/// Deletes a key or one of its versions.
 pub(crate) fn delete(tx: &mut Tx<'_>, delete: &DeleteKey) -> Result<Op, Stop> {
     let DeleteKey { address, key, version, conditions, must_exist, bypass } = delete;
     let bucket = tx.bucket(address)?;
@@ -241,12 +247,13 @@ pub(crate) fn delete(tx: &mut Tx<'_>, delete: &DeleteKey) -> Result<Op, Stop> {
     Ok(Op::KeyDeleted(remove(tx, &bucket, key, existing)?))
 }
 
-/// The version that a request means, where it does not mean the key, which is `null` itself where the bucket never kept versions.
+/// Returns the specific version that a request refers to, or `None` if it refers to the current key. In a bucket that
+/// never had versioning, the version `null` is the current key.
 fn wanted_version(bucket: &BucketRow, version: Option<VersionId>) -> Option<VersionId> {
     version.filter(|version| bucket.versioning() != Versioning::Off || *version != VersionId::Null)
 }
 
-/// Removes keys, or versions of them; each has an outcome of its own.
+/// Deletes several keys or versions, and reports a separate result for each.
 pub(crate) fn delete_many(
     tx: &mut Tx<'_>,
     address: &Address,
@@ -254,13 +261,17 @@ pub(crate) fn delete_many(
     bypass: bool,
 ) -> Result<Op, Stop> {
     if keys.len() > DELETE_KEYS_MAX {
-        return Err(Error::invalid(format!("{} keys; {DELETE_KEYS_MAX} are the most", keys.len())).into());
+        return Err(
+            Error::invalid(format!("deleting {} keys exceeds the maximum of {DELETE_KEYS_MAX}", keys.len())).into()
+        );
     }
     let bucket = tx.bucket(address)?;
-    // The view does not show this command's own deletes: a key named twice is deleted once, and versions of a key go together.
+    // The view does not include this command's own deletes. So delete a repeated key only once, and delete all versions
+    // of a key in one step.
     let mut seen = BTreeSet::new();
     let mut versions: BTreeMap<KeyName, Vec<(usize, VersionId)>> = BTreeMap::new();
-    // Markers of directories last, the deepest first: then what they hold is gone before they are judged.
+    // Process directory markers last and deepest first, so that a directory's contents are deleted before the check of
+    // whether the directory is empty.
     let mut keys: Vec<(usize, Result<Named, Error>)> = keys.into_iter().enumerate().collect();
     keys.sort_by_key(|(_, named)| {
         let key = named.as_ref().map_or(&b""[..], |(key, _)| key.as_bytes());
@@ -284,7 +295,7 @@ pub(crate) fn delete_many(
                     }
                     (Ok(()), None) => match find_object(tx.view, &bucket, key.as_bytes(), None) {
                         Ok(existing) if seen.insert(key.clone()) => match remove(tx, &bucket, &key, existing) {
-                            // Nothing was changed, so the other keys can still go.
+                            // The failed delete changed nothing, so the other keys can still be deleted.
                             Err(Stop::Refused(error)) if error.code == ErrorCode::ContainsSnapshot => Err(error),
                             removed => Ok(removed?),
                         },
@@ -303,7 +314,7 @@ pub(crate) fn delete_many(
     if bucket.versioning() != Versioning::Off
         && let Some(key) = versions.keys().find(|key| seen.contains(*key))
     {
-        return Err(Error::invalid(format!("key `{key}` is named with a version and without one")).into());
+        return Err(Error::invalid(format!("key `{key}` is listed both with and without a version ID")).into());
     }
     let bypass = tx.may_bypass(&bucket, bypass);
     for (key, wanted) in versions {
@@ -321,7 +332,7 @@ pub(crate) fn delete_many(
     Ok(Op::Deleted(reply))
 }
 
-/// Removes what is under a key. Nothing is, and the bucket keeps versions: then that is one.
+/// Deletes the current entry of a key. In a versioned bucket, adds a delete marker even if the key does not exist.
 fn remove(tx: &mut Tx<'_>, bucket: &BucketRow, key: &KeyName, existing: Option<Entry>) -> Result<om::KeyDeleted, Stop> {
     let id = BucketId(bucket.id);
     match existing {

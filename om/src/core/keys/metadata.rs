@@ -1,4 +1,4 @@
-//! Tags, S3 ACLs and locks of keys: they belong to a version, and change without it.
+//! Updates of a key's tags, S3 ACL and object lock. They belong to one version and change without creating a new one.
 
 use ozone_common::id::BucketId;
 use ozone_common::{Error, ErrorCode};
@@ -15,7 +15,7 @@ use crate::tables::key::{KeyRow, MetaRow};
 use crate::tables::version::{self as versions, VersionId, VersionRow};
 use crate::tables::{encode, past};
 
-/// The row with this instead of its own.
+/// Returns a copy of `row` with `change` applied.
 fn changed(tx: &Tx<'_>, bucket: &BucketRow, row: &KeyRow, change: &MetaChange) -> Result<KeyRow, Stop> {
     let meta = row.meta.clone().unwrap_or_default();
     let meta = match change {
@@ -26,7 +26,7 @@ fn changed(tx: &Tx<'_>, bucket: &BucketRow, row: &KeyRow, change: &MetaChange) -
     Ok(KeyRow { meta: (meta != MetaRow::default()).then_some(meta), ..row.clone() })
 }
 
-/// Replaces the tags or the ACL of a key, or of a version of it, or changes its lock.
+/// Replaces the tags or S3 ACL of a key or version, or updates its object lock.
 pub(crate) fn set(tx: &mut Tx<'_>, set: &SetMeta) -> Result<Op, Stop> {
     let SetMeta { address, key, version, if_generation, change } = set;
     let conditions = Conditions { if_generation: *if_generation, ..Conditions::default() };
@@ -44,7 +44,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, set: &SetMeta) -> Result<Op, Stop> {
             let Some(version) = version else { return Err(no_key(key).into()) };
             let found = version::find(tx.view, &bucket, key.as_bytes(), *version)?;
             let Some(found) = found.filter(|found| !found.is_marker()) else {
-                let text = format!("key `{key}` has no version `{version}` with bytes");
+                let text = format!("version `{version}` of key `{key}` does not exist or is a delete marker");
                 return Err(Error::new(ErrorCode::VersionNotFound, text).into());
             };
             let removed = found.removed;

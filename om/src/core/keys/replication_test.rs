@@ -1,4 +1,4 @@
-//! Keys and uploads that are kept in another way than their bucket says: by what their blocks are claimed, and what they count for.
+//! Tests of keys and uploads that override their bucket's replication: which blocks they accept, and their quota usage.
 
 use bytes::Bytes;
 use ozone_common::ErrorCode;
@@ -33,7 +33,7 @@ impl Test {
         Self { world, at, containers: 0 }
     }
 
-    /// A block of a grant for this replication.
+    /// Acquires a grant with this replication and returns its only block.
     fn block(&mut self, replication: Replication) -> (Vec<Block>, Vec<GrantId>) {
         self.containers += 1;
         let container = self.containers;
@@ -50,7 +50,7 @@ impl Test {
         (vec![Block { id, epoch: 1, length: LENGTH, crc32c: 0 }], vec![GrantId(grant.id)])
     }
 
-    /// What the bucket takes, all invariants holding.
+    /// Checks the invariants and returns the bucket's bytes after replication.
     fn taken(&self) -> u64 {
         let view = View::new(&self.world.store, &self.world.overlay);
         assert_eq!(invariants::check(&view).unwrap(), Vec::<String>::new());
@@ -93,7 +93,7 @@ fn keys_are_kept_as_they_say() {
             assert_eq!(test.replication_of(b"key"), granted);
         }
     }
-    // One member of the group has one copy: enough for a key that wants no more.
+    // An OM group of one member stores one replica of an inline value, which is enough only for replication ONE.
     let mut test = Test::new();
     for (asked, expected) in [(None, Err(ErrorCode::TooLarge)), (Some(Replication::ONE), Ok(()))] {
         let commit = CommitKey { facts: facts(asked), ..put(test.at.clone(), b"key", "alice", "x") };
@@ -117,7 +117,7 @@ fn parts_are_kept_as_their_upload_says() {
             }));
             let Ok(Op::UploadInitiated(begun)) = begun else { panic!("{begun:?}") };
             let upload = UploadId::parse(&begun.upload).unwrap();
-            // The first comes twice.
+            // Part 1 is uploaded twice.
             for (part, granted, taken) in
                 [(1, kept, Some(each)), (1, kept, Some(each)), (2, Replication::ONE, None), (2, kept, Some(2 * each))]
             {
@@ -146,7 +146,7 @@ fn parts_are_kept_as_their_upload_says() {
                 assert_eq!(test.taken(), 0);
                 continue;
             }
-            // The second is not named, and freed.
+            // Part 2 is not listed, so completing the upload frees it.
             let part = CompletedPart { part: 1, md5: vec![1; 16].into(), checksum: None };
             let complete = CompleteUpload {
                 address: at,
