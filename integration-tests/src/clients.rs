@@ -1,4 +1,4 @@
-//! Real clients against a cluster.
+//! Builds commands that run real clients against a cluster.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -7,11 +7,11 @@ use std::process::{Command, Output};
 use crate::cluster::Cluster;
 use crate::program::{program, root, tool};
 
-/// AWS CLI with the cluster's endpoint and keys.
+/// Returns an AWS CLI command that uses the cluster's endpoint and credentials.
 pub fn aws(cluster: &Cluster, arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Command {
     let mut command = Command::new(tool("aws"));
     command.arg("--endpoint-url").arg(cluster.endpoint()).args(arguments).envs(cluster.environment());
-    // No settings of this machine's user.
+    // Ignore the local user's AWS configuration.
     command
         .env("AWS_CONFIG_FILE", root().join("integration-tests/clients/aws_config"))
         .env("AWS_SHARED_CREDENTIALS_FILE", "/dev/null")
@@ -19,7 +19,7 @@ pub fn aws(cluster: &Cluster, arguments: impl IntoIterator<Item = impl AsRef<OsS
     command
 }
 
-/// A script of `integration-tests/clients`, run by Python with boto3.
+/// Returns a command that runs a script from `integration-tests/clients`, using a Python that has boto3.
 pub fn python(cluster: &Cluster, script: &str) -> Command {
     let mut command = Command::new(tool("python3"));
     command.arg(root().join("integration-tests/clients").join(script)).envs(cluster.environment());
@@ -28,7 +28,8 @@ pub fn python(cluster: &Cluster, script: &str) -> Command {
     command
 }
 
-/// A client's day, as `integration-tests/clients/daily/round.py` has it, run by the Python of `folder`.
+/// Returns a command that runs one client's typical workload (`integration-tests/clients/daily/round.py`), using the
+/// Python in `bin_dir`.
 pub fn day(cluster: &Cluster, folder: &Path, client: &str) -> Command {
     let mut command = Command::new(folder.join("python3"));
     command.arg(root().join("integration-tests/clients/daily/round.py")).arg(client).envs(cluster.environment());
@@ -37,17 +38,17 @@ pub fn day(cluster: &Cluster, folder: &Path, client: &str) -> Command {
     command
 }
 
-/// A line of shell, with the cluster's environment as `cluster.env` gives it.
+/// Returns a command that runs a shell line with the variables from `cluster.env`.
 pub fn shell(cluster: &Cluster, line: &str) -> Command {
     let mut command = Command::new("sh");
     command.args(["-euc", line]).envs(cluster.environment());
     command
 }
 
-/// Runs to the end and returns stdout.
+/// Runs a command to completion and returns its stdout.
 ///
 /// # Panics
-/// With stderr, where it does not succeed.
+/// If the command fails. The message includes its stdout and stderr.
 pub fn run(command: &mut Command) -> String {
     let Output { status, stdout, stderr } = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let (stdout, stderr) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
@@ -55,11 +56,11 @@ pub fn run(command: &mut Command) -> String {
     stdout.into_owned()
 }
 
-/// SHA-256 of a file, in hexadecimal.
+/// Returns the hex-encoded SHA-256 of a file.
 ///
 /// # Panics
-/// Where it cannot be read.
+/// If the file cannot be read.
 pub fn sha256(path: &Path) -> String {
     let told = run(Command::new("sha256sum").arg("-b").arg(path));
-    told.split(' ').next().expect("a digest and a name").to_owned()
+    told.split(' ').next().expect("sha256sum should print a digest").to_owned()
 }

@@ -1,4 +1,4 @@
-//! A cluster of the program under test, in a folder of its own.
+//! A cluster of the binary under test, in its own temporary directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
@@ -14,25 +14,25 @@ use tempfile::TempDir;
 use crate::program::program;
 use crate::wait::within;
 
-/// LIMIT: for a killed process to be gone, or a started one to serve.
+/// LIMIT: maximum time for a killed process to exit, or for a started process to become ready.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What has ports of its own, by the program's flags.
+/// The listeners that have a `--NAME-port` flag in `ozone dev`.
 const ROLES: [&str; 11] =
     ["s3", "s3-tls", "s3-http", "hdfs", "webhdfs", "om", "om-http", "scm", "scm-http", "datanode", "datanode-http"];
-/// What takes the ports after `hdfs`, by setting.
+/// Settings for the filesystem gateway's other listeners, which by default take the ports after the `hdfs` port.
 const BESIDE_HDFS: [&str; 3] = ["fs.ofs_bind", "fs.data_bind", "fs.http_bind"];
-/// Members of a role take ports one after the other.
+/// Number of consecutive ports reserved for the members of one role.
 const PORTS_PER_ROLE: u16 = 12;
-/// Roles without members, at the start of [`ROLES`]; each takes one port.
+/// Number of entries at the start of [`ROLES`] that have no members and take one port each.
 const SINGLE_ROLES: u16 = 5;
-/// Ports of one cluster: the claim, [`BESIDE_HDFS`], the single roles and the roles with members.
+/// Number of ports per cluster: the claim port, [`EXTRA_FS_BINDS`], the single roles and the roles with members.
 const PORTS_PER_CLUSTER: u16 = 4 + SINGLE_ROLES + (ROLES.len() as u16 - SINGLE_ROLES) * PORTS_PER_ROLE;
-/// Ports that neither an outgoing connection nor `ozone dev` picks by itself.
+/// A port range that neither outgoing connections nor `ozone dev` use by default.
 const PORTS: std::ops::Range<u16> = 10_100..16_000;
 
-/// Claims a block of free ports by listening on its first port. While the listener lives, no test of any process takes
-/// the block, so a cluster keeps its ports when its roles are down.
+/// Claims a block of free ports by listening on its first port. While the listener is open, no test in any process
+/// takes the block, so a cluster keeps its ports when its roles are down.
 fn claim_ports() -> TcpListener {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     let blocks = u32::from((PORTS.end - PORTS.start) / PORTS_PER_CLUSTER);
@@ -40,49 +40,52 @@ fn claim_ports() -> TcpListener {
         let block = std::process::id().wrapping_mul(31).wrapping_add(COUNT.fetch_add(1, Ordering::Relaxed)) % blocks;
         let first = PORTS.start + block as u16 * PORTS_PER_CLUSTER;
         let claim = TcpListener::bind(("127.0.0.1", first)).ok()?;
-        // Bound without listening: a child that another thread spawns meanwhile would keep a listener open.
+        // Bind without listening, because a child process spawned concurrently by another thread would keep a listener
+        // open.
         (first + 1..first + PORTS_PER_CLUSTER).all(|port| hold(&format!("127.0.0.1:{port}")).is_some()).then_some(claim)
     })
 }
 
-/// How to start one.
+/// Options for starting a [`Cluster`].
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// Each role in a process of its own.
+    /// Whether each role runs in its own process.
     pub processes: bool,
-    /// Members of the key-space manager; 0 = the default.
+    /// Number of OMs, or 0 for the default.
     pub oms: u32,
-    /// Members of the container manager; 0 = the default.
+    /// Number of SCMs, or 0 for the default.
     pub scms: u32,
-    /// How many datanodes; 0 = the default.
+    /// Number of datanodes, or 0 for the default.
     pub datanodes: u32,
-    /// S3 over TLS too.
+    /// Whether to also serve S3 over TLS.
     pub tls: bool,
-    /// Further settings, `section.key=value`.
+    /// Additional settings, each in the form `section.key=value`.
     pub set: Vec<String>,
 }
 
 impl Options {
-    /// Each role in a process of its own.
+    /// Returns options that run each role in its own process.
     pub fn processes() -> Self {
         Self { processes: true, ..Self::default() }
     }
 }
 
-/// A running cluster. Dropping it kills it and removes its folder; where a test panics its logs are shown first.
+/// A running cluster. Dropping it kills its processes and removes its directory. If the test panicked, the logs are
+/// printed first.
 pub struct Cluster {
     folder: TempDir,
     /// See [`claim_ports`].
     ports: TcpListener,
     options: Options,
     environment: BTreeMap<String, String>,
-    /// Roles that were killed and started again, by name.
+    /// Processes started with [`Cluster::spawn_role`], by role name.
     revived: BTreeMap<String, Child>,
-    /// Ports of roles that were killed: nobody else may take them meanwhile.
+    /// Sockets that reserve the ports of killed roles, so that no other process takes them before the restart.
     held: Vec<OwnedFd>,
 }
 
-/// A socket that is bound and never listens: the role may bind beside it, and who looks for a free port passes it over.
+/// Reserves a port with a socket that is bound but never listens. The role can still bind the port, but a search for a
+/// free port skips it.
 fn hold(address: &str) -> Option<OwnedFd> {
     use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
     let address: SocketAddr = address.parse().ok()?;
@@ -92,55 +95,57 @@ fn hold(address: &str) -> Option<OwnedFd> {
     Some(socket)
 }
 
-/// A role of a cluster.
+/// The name and addresses of one role in a cluster.
 #[derive(Clone, Debug)]
 pub struct RoleAt {
-    /// Such as `om`, `om2`, `dn1`.
+    /// The role's name, such as `om`, `om2` or `dn1`.
     pub name: String,
-    /// Where its clients reach it.
+    /// The address that clients connect to.
     pub address: String,
-    /// Where its status is.
+    /// The address of the HTTP status server.
     pub http: String,
 }
 
 impl Cluster {
-    /// Starts one on free ports.
+    /// Starts a cluster on free ports.
     ///
     /// # Panics
-    /// Where it does not start.
+    /// If the cluster fails to start.
     pub fn start(options: Options) -> Self {
         let mut cluster = Self::unstarted(options);
         cluster.start_again();
         cluster
     }
 
-    /// Reserves a folder and ports. The caller may fill [`Cluster::data`] before [`Cluster::start_again`].
+    /// Reserves a directory and ports. The caller may populate [`Cluster::data`] before calling [`Cluster::launch`].
     ///
     /// # Panics
-    /// If no temporary folder can be created.
+    /// If the temporary directory cannot be created.
     pub fn unstarted(options: Options) -> Self {
-        let folder = tempfile::Builder::new().prefix("ozone-test-").tempdir().expect("a temporary folder");
+        let folder =
+            tempfile::Builder::new().prefix("ozone-test-").tempdir().expect("failed to create a temporary directory");
         let (environment, revived, held) = Default::default();
         Self { folder, ports: claim_ports(), options, environment, revived, held }
     }
 
-    /// One process with the default number of datanodes.
+    /// Starts a single-process cluster with the default number of datanodes.
     pub fn single() -> Self {
         Self::start(Options::default())
     }
 
-    /// Starts it in its folder, after it was stopped or killed; ports and keys stay.
+    /// Starts the cluster in its directory, either for the first time or after it was stopped or killed. A restarted
+    /// cluster keeps its ports and credentials.
     ///
     /// # Panics
-    /// Where it does not start.
+    /// If the cluster fails to start.
     pub fn start_again(&mut self) {
-        let output = self.start_command().output().expect("the program runs");
+        let output = self.start_command().output().expect("failed to run ozone");
         let stderr = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "the cluster does not start: {stderr}\n{}", self.logs());
+        assert!(output.status.success(), "failed to start the cluster: {stderr}\n{}", self.logs());
         self.environment = source(&self.data().join("cluster.env"));
     }
 
-    /// The command that starts it.
+    /// Returns the command that starts the cluster.
     pub fn start_command(&self) -> Command {
         let mut command = Command::new(program());
         command.args(["dev", "--detach", "--data"]).arg(self.data());
@@ -164,9 +169,9 @@ impl Cluster {
         command
     }
 
-    /// The flags that give every role its ports from the claimed block.
+    /// Returns the flags that assign each role its ports from the claimed block.
     fn port_arguments(&self) -> Vec<String> {
-        let mut port = self.ports.local_addr().expect("the claim is bound").port() + 1;
+        let mut port = self.ports.local_addr().expect("the claim socket should be bound").port() + 1;
         let mut arguments = Vec::new();
         for setting in BESIDE_HDFS {
             arguments.push(format!("--set={setting}=127.0.0.1:{port}"));
@@ -190,68 +195,68 @@ impl Cluster {
         arguments
     }
 
-    /// `ozone dev VERB --data DIR`.
+    /// Returns the command `ozone dev VERB --data DIR`.
     pub fn dev(&self, verb: &str) -> Command {
         let mut command = Command::new(program());
         command.args(["dev", verb, "--data"]).arg(self.data());
         command
     }
 
-    /// The program with its cluster's addresses in the environment.
+    /// Returns an `ozone` command with the cluster's addresses in its environment.
     pub fn ozone(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(program());
         command.args(arguments).envs(self.environment());
         command
     }
 
-    /// Its folder.
+    /// Returns the cluster's data directory.
     pub fn data(&self) -> PathBuf {
         self.folder.path().join("data")
     }
 
-    /// A folder beside it for whatever the test needs.
+    /// Returns a directory for the test's own files. It is the parent of the data directory.
     pub fn scratch(&self) -> &Path {
         self.folder.path()
     }
 
-    /// What `cluster.env` gives a shell.
+    /// Returns the variables that `cluster.env` exports.
     pub fn environment(&self) -> &BTreeMap<String, String> {
         &self.environment
     }
 
-    /// One variable of it.
+    /// Returns one variable from `cluster.env`.
     ///
     /// # Panics
-    /// Where it is absent.
+    /// If the variable is not set.
     pub fn variable(&self, name: &str) -> &str {
         self.environment.get(name).unwrap_or_else(|| panic!("cluster.env has no {name}"))
     }
 
-    /// The S3 endpoint.
+    /// Returns the S3 endpoint.
     pub fn endpoint(&self) -> &str {
         self.variable("OZONE_S3_ENDPOINT")
     }
 
-    /// Role and process, as `OZONE_PIDS` has them.
+    /// Returns each role's name and process ID, from `OZONE_PIDS`.
     ///
     /// # Panics
-    /// Where the variable is malformed.
+    /// If the variable is malformed.
     pub fn pids(&self) -> Vec<(String, u32)> {
         let entry = |entry: &str| {
-            let (role, pid) = entry.split_once('=').expect("role=pid");
-            (role.to_owned(), pid.parse().expect("a number"))
+            let (role, pid) = entry.split_once('=').expect("OZONE_PIDS entries should be role=pid");
+            (role.to_owned(), pid.parse().expect("expected a number"))
         };
         self.variable("OZONE_PIDS").split(' ').map(entry).collect()
     }
 
-    /// Every role and its address.
+    /// Returns the name and addresses of every role.
     ///
     /// # Panics
-    /// Where the program does not tell.
+    /// If `ozone dev status` does not print them.
     pub fn roles(&self) -> Vec<RoleAt> {
-        let output = self.dev("status").arg("--json").output().expect("the program runs");
-        let roles: Vec<serde_json::Value> = serde_json::from_slice(&output.stdout).expect("JSON");
-        let text = |value: &serde_json::Value| value.as_str().expect("text").to_owned();
+        let output = self.dev("status").arg("--json").output().expect("failed to run ozone");
+        let roles: Vec<serde_json::Value> = serde_json::from_slice(&output.stdout).expect("expected valid JSON");
+        let text = |value: &serde_json::Value| value.as_str().expect("expected a string").to_owned();
         let role = |role: &serde_json::Value| RoleAt {
             name: text(&role["role"]),
             address: text(&role["address"]),
@@ -260,10 +265,10 @@ impl Cluster {
         roles.iter().map(role).collect()
     }
 
-    /// The process of a role.
+    /// Returns the process ID of a role.
     ///
     /// # Panics
-    /// Where there is none.
+    /// If the cluster has no such role.
     pub fn pid(&self, role: &str) -> u32 {
         if let Some(child) = self.revived.get(role) {
             return child.id();
@@ -272,7 +277,7 @@ impl Cluster {
         pids.iter().find(|(name, _)| name == role).unwrap_or_else(|| panic!("no {role} in {pids:?}")).1
     }
 
-    /// kill -9 of every process, and waits until they are gone.
+    /// Kills every process with SIGKILL and waits for all of them to exit.
     pub fn kill_all(&mut self) {
         let mut roles: BTreeSet<String> = self.pids().into_iter().map(|(role, _)| role).collect();
         roles.extend(self.revived.keys().cloned());
@@ -286,12 +291,12 @@ impl Cluster {
         }
     }
 
-    /// The command that a role runs as.
+    /// Returns a command with the same command line as a running role.
     ///
     /// # Panics
-    /// Where it does not run.
+    /// If the role is not running.
     pub fn command_of(&self, role: &str) -> Command {
-        let line = std::fs::read(format!("/proc/{}/cmdline", self.pid(role))).expect("it runs");
+        let line = std::fs::read(format!("/proc/{}/cmdline", self.pid(role))).expect("the role should be running");
         let words: Vec<String> = line
             .split(|byte| *byte == 0)
             .filter(|word| !word.is_empty())
@@ -302,10 +307,10 @@ impl Cluster {
         command
     }
 
-    /// kill -9 of one role's process; returns the command that starts it again.
+    /// Kills one role's process with SIGKILL, and returns the command that restarts it.
     ///
     /// # Panics
-    /// Where it does not run.
+    /// If the role is not running.
     pub fn kill_role(&mut self, role: &str) -> Command {
         let command = self.command_of(role);
         let (pid, at) = (self.pid(role), self.roles().into_iter().find(|at| at.name == role));
@@ -316,25 +321,25 @@ impl Cluster {
         command
     }
 
-    /// SIGSTOP: the role's process stands still, with its connections open, until it is resumed.
+    /// Sends SIGSTOP to a role. Its connections stay open while it is paused.
     pub fn pause_role(&self, role: &str) {
         signal(self.pid(role), Signal::STOP);
     }
 
-    /// SIGCONT: the role goes on as if no time had passed.
+    /// Sends SIGCONT to a paused role.
     pub fn resume_role(&self, role: &str) {
         signal(self.pid(role), Signal::CONT);
     }
 
-    /// Starts a killed role again, or one more; it ends with the cluster.
+    /// Restarts a killed role, or starts an additional one. The process is killed when the cluster is dropped.
     ///
     /// # Panics
-    /// Where the program does not run.
+    /// If the process cannot be spawned.
     pub fn revive(&mut self, role: &str, mut command: Command) {
-        self.revived.insert(role.to_owned(), command.spawn().expect("the program runs"));
+        self.revived.insert(role.to_owned(), command.spawn().expect("failed to run ozone"));
     }
 
-    /// Kills a role that was started with [`Cluster::revive`], unless it has ended by itself.
+    /// Kills a role that was started with [`Cluster::spawn_role`], unless it has already exited.
     pub fn kill_revived(&mut self, role: &str) {
         if let Some(pid) = self.revived.get(role).map(Child::id).filter(|_| self.exit_of(role).is_none()) {
             kill(pid);
@@ -342,34 +347,35 @@ impl Cluster {
         self.reap(role);
     }
 
-    /// Returns how a role that was started with [`Cluster::revive`] has ended; `None` while it runs.
+    /// Returns the exit status of a role that was started with [`Cluster::spawn_role`], or `None` while it is running.
     pub fn exit_of(&mut self, role: &str) -> Option<ExitStatus> {
-        self.revived.get_mut(role)?.try_wait().expect("the process is a child")
+        self.revived.get_mut(role)?.try_wait().expect("failed to poll the child process")
     }
 
     fn reap(&mut self, role: &str) {
         if let Some(mut child) = self.revived.remove(role) {
-            // It was killed.
+            // The process was killed, so its exit status does not matter.
             let _ended = child.wait();
         }
     }
 
-    /// Searches all its logs for its own secret key, and for those that a script printed as lines `secret: TEXT`.
+    /// Asserts that the logs contain neither the cluster's secret key nor any secret that a script printed as a line
+    /// `secret: TEXT`.
     ///
     /// # Panics
-    /// Where one is found, or the script told of none.
+    /// If a log contains a secret, or if the script printed no secrets.
     pub fn check_logs_keep_secrets(&self, printed: &str) {
         let mut secrets: Vec<&str> = printed.lines().filter_map(|line| line.strip_prefix("secret: ")).collect();
-        assert!(!secrets.is_empty(), "the script tells its secrets: {printed}");
+        assert!(!secrets.is_empty(), "the script printed no secrets: {printed}");
         secrets.push(self.variable("AWS_SECRET_ACCESS_KEY"));
         let mut grep = Command::new("grep");
         grep.args(["-raF", "-e"]).arg(secrets.join("\n")).arg(self.data().join("log"));
-        let found = grep.output().expect("grep runs");
-        // 1 says that everything was read and nothing found.
+        let found = grep.output().expect("failed to run grep");
+        // Exit code 1 means that grep read all files and found no match.
         assert_eq!(found.status.code(), Some(1), "{found:?}");
     }
 
-    /// Errors in its logs, and their tails.
+    /// Returns the first errors and the last lines of each log, except for audit logs.
     pub fn logs(&self) -> String {
         let mut text = String::new();
         let mut paths: Vec<_> = std::fs::read_dir(self.data().join("log"))
@@ -393,17 +399,17 @@ impl Drop for Cluster {
         if std::thread::panicking() {
             eprintln!("{}", self.logs());
             if let Some(folder) = std::env::var_os("OZONE_KEEP_LOGS") {
-                // The cause was told already.
+                // Best effort: the panic and the logs were already printed.
                 let _ = Command::new("cp").arg("-r").arg(self.data().join("log")).arg(folder).status();
             }
         }
         for child in self.revived.values_mut() {
-            // It may have ended by itself, or with the others.
+            // The process may have exited already.
             let _ = child.kill().and_then(|()| child.wait());
         }
         if self.environment.contains_key("OZONE_PIDS") {
             for (_, pid) in self.pids() {
-                // Only what is still the program under test, not another process that has the number by now.
+                // Kill the process only if it still runs the binary under test, because its ID may have been reused.
                 let file = std::fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
                 if file.file_name() == program().file_name() {
                     kill(pid);
@@ -418,43 +424,48 @@ fn kill(pid: u32) {
 }
 
 fn signal(pid: u32, signal: Signal) {
-    let pid = Pid::from_raw(pid.try_into().expect("a process number")).expect("not 0");
-    // It may have ended by itself; whoever waits for its end sees that.
+    let pid = Pid::from_raw(pid.try_into().expect("the process ID should fit in an i32"))
+        .expect("the process ID should not be 0");
+    // The process may have exited already. A caller that waits for its exit will notice.
     let _ = kill_process(pid, signal);
 }
 
 fn gone(pid: u32) {
-    within(PATIENCE, &format!("process {pid} is gone"), || {
+    within(PATIENCE, &format!("process {pid} has exited"), || {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok();
         let lives = stat.is_some_and(|stat| !stat.rsplit(") ").next().is_some_and(|rest| rest.starts_with('Z')));
-        // While another of its threads waits for a disk, its ports are taken.
+        // The ports stay bound while any other thread of the process is still blocked on disk I/O.
         let threads = std::fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
         (!lives && threads <= 1).then_some(())
     });
 }
 
-/// What a shell has after sourcing the file, of the names that the file sets.
+/// Sources a file in a shell and returns the variables that the file sets.
 fn source(path: &Path) -> BTreeMap<String, String> {
-    let text = std::fs::read_to_string(path).expect("cluster.env was written");
+    let text = std::fs::read_to_string(path).expect("failed to read cluster.env");
     let names: Vec<&str> = text.lines().filter_map(|line| Some(line.split_once('=')?.0)).collect();
     let script = format!(". '{}'; for name in {}; do printenv $name; done", path.display(), names.join(" "));
-    let output =
-        Command::new("sh").args(["-euc", &script]).env_clear().env("PATH", "/usr/bin:/bin").output().expect("sh runs");
+    let output = Command::new("sh")
+        .args(["-euc", &script])
+        .env_clear()
+        .env("PATH", "/usr/bin:/bin")
+        .output()
+        .expect("failed to run sh");
     assert!(
         output.status.success(),
-        "{} cannot be sourced: {}",
+        "failed to source {}: {}",
         path.display(),
         String::from_utf8_lossy(&output.stderr)
     );
     let values = String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect::<Vec<_>>();
-    assert_eq!(values.len(), names.len(), "every name is exported: {text}");
+    assert_eq!(values.len(), names.len(), "every variable must be exported: {text}");
     names.into_iter().map(str::to_owned).zip(values).collect()
 }
 
-/// Waits until `ozone dev status` says that every role serves.
+/// Waits until `ozone dev status` reports that every role is ready.
 ///
 /// # Panics
-/// Where that does not happen within a minute.
+/// If the cluster is not ready within a minute.
 pub fn ready_to_serve(cluster: &Cluster) {
-    within(PATIENCE, "every role serves", || cluster.dev("status").output().ok()?.status.success().then_some(()));
+    within(PATIENCE, "every role is ready", || cluster.dev("status").output().ok()?.status.success().then_some(()));
 }

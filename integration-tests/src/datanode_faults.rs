@@ -1,4 +1,5 @@
-//! Datanodes die, stand still, are cut off, lose their disks and have them rot, under a load that notices nothing; in the end all is there, in as many copies as it should be.
+//! Fault injection for datanodes: kills, pauses, partitions, disk loss and corruption under a load that must see no
+//! errors. At the end, all data must be readable and fully replicated.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -15,90 +16,92 @@ use crate::load::Load;
 use crate::random::Random;
 use crate::wait::{within, within_or_why};
 
-/// LIMIT: for all copies to be made again, and for what was killed to serve.
+/// LIMIT: maximum time for replicas to be repaired and for killed datanodes to become ready.
 const HEALING_MAX: Duration = Duration::from_secs(120);
 
-/// LIMIT: of each disk, where datanodes have disks of their own.
+/// LIMIT: size of each disk in bytes, if the datanodes use loop devices.
 const DISK_BYTES: u64 = 1 << 30;
 
-/// The folders of a datanode's disks; the second is there only where they are its own.
+/// The directories of a datanode's disk volumes. The second exists only if the datanodes use loop devices.
 const VOLUMES: [&str; 2] = ["volume", "volume2"];
 
-/// A cluster that forgets the dead soon.
+/// Settings that make the cluster detect failures and repair replicas quickly.
 const SETTINGS: [&str; 12] = [
     "scm.heartbeat=200ms",
     "scm.stale_after=1s",
     "scm.dead_after=3s",
     "scm.replication_interval=300ms",
-    // Else nothing but greetings would go through the links that are cut.
+    // Otherwise only handshakes would pass through the links that the test partitions.
     "datanode.local=false",
     "datanode.scan_bandwidth=1GiB",
     "datanode.scan_interval=1s",
     "datanode.metadata_scan_interval=1s",
     "datanode.disk_timeout=10s",
-    // Small keys of erasure-coded buckets are packed as soon as their containers closed.
+    // Pack the small keys of erasure-coded buckets as soon as their containers close.
     "scm.pack_after=0s",
     "om.grant_ttl=60s",
     "om.read_token_ttl=10s",
 ];
 
-/// After this long nothing is deleted any more that was not committed, or not read any more, when the load ended.
+/// Time after the end of the load by which all uncommitted and unreferenced blocks have been deleted.
 const SETTLED_AFTER: Duration = Duration::from_secs(80);
 
-/// See the module.
+/// A test that injects datanode faults under load.
 #[derive(Clone, Debug)]
 pub struct DatanodeFaults {
-    /// For how long; at least until each kind of fault has happened.
+    /// How long to inject faults. The test runs longer if needed to inject every kind of fault once.
     pub time: Duration,
-    /// Chooses the faults and the load.
+    /// Seed for the faults and the load.
     pub seed: u64,
-    /// How keys are kept.
+    /// The bucket's replication, such as `THREE` or `rs-3-2-1024k`.
     pub replication: String,
-    /// At least as many as that needs. With no more, erasure-coded writes wait while one is away.
+    /// Number of datanodes, at least as many as the replication needs. Without spares, erasure-coded writes wait while
+    /// a datanode is down.
     pub datanodes: u32,
-    /// MiB of a container: the smaller they are, the more there are of them.
+    /// Container size in MiB. A smaller size produces more containers.
     pub container_mib: u32,
-    /// Whether each datanode has two small disks, which fail as well. Only where [`Disk::are_possible`].
+    /// Whether each datanode gets two small disks, which also fail. Requires [`Disk::is_supported`].
     pub disks: bool,
 }
 
-/// What happens to a datanode.
+/// A fault injected into one datanode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Fault {
-    /// kill -9, and it is back after a while: before it counts as dead, or after.
+    /// Kills the datanode with SIGKILL and restarts it, either before or after the SCM declares it dead.
     Kill,
-    /// It stands still for as long.
+    /// Pauses the datanode for a similar time.
     Pause,
-    /// What it is asked, or what it answers, is on its way for as long.
+    /// Delays the datanode's requests or its responses for a similar time.
     Cut,
-    /// Bytes rot on its disk.
+    /// Flips bits in the datanode's segments.
     Rot,
-    /// It comes back without its disks, as a new one.
+    /// Restarts the datanode with empty disks, so that it registers as a new datanode.
     Wipe,
-    /// Others fill one of its disks for a while.
+    /// Fills one of the datanode's disks temporarily.
     Fill,
-    /// One of its disks can only be read, or not even that; it works again after the datanode's next start.
+    /// Makes one disk read-only or unreadable until the datanode restarts.
     Break,
-    /// One of its disks answers no write for so long that it is given up; it works again after the datanode's next start.
+    /// Blocks writes to one disk until the datanode marks it as failed. The disk works again after a restart.
     Hang,
 }
 
 const FAULTS: [Fault; 6] = [Fault::Kill, Fault::Cut, Fault::Rot, Fault::Pause, Fault::Wipe, Fault::Kill];
 const FAULTS_OF_DISKS: [Fault; 3] = [Fault::Break, Fault::Fill, Fault::Hang];
 
-/// Where clients and other datanodes reach them: there [`Link`]s pass on to where they listen.
+/// The address that datanodes advertise to clients and to each other. A [`Link`] forwards from here to each datanode's
+/// listener.
 const REACHED_AT: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
 
-/// Disks by role.
+/// Each datanode's disks, by role name.
 type Disks = BTreeMap<String, Vec<Disk>>;
-/// Links to datanodes, by role.
+/// The link in front of each datanode, by role name.
 type Links = BTreeMap<String, Link>;
 
 impl DatanodeFaults {
-    /// Runs it.
+    /// Runs the test.
     ///
     /// # Panics
-    /// At a request that failed beyond its client's own retries, an acknowledged change that is lost, or a container that does not heal.
+    /// If a request fails despite the client's retries, an acknowledged change is lost, or a container is not repaired.
     pub fn run(&self) {
         let set = SETTINGS.map(str::to_owned).to_vec();
         let volumes = format!("dev.volumes={}", if self.disks { 2 } else { 1 });
@@ -142,8 +145,8 @@ impl DatanodeFaults {
         leaves_nothing(&cluster);
     }
 
-    /// Takes away all that datanodes keep besides the blocks themselves: they have the same as before.
-    #[expect(clippy::disallowed_methods, reason = "the disk is another program's")]
+    /// Deletes every datanode's block indexes, and checks that the rebuilt indexes describe the same replicas.
+    #[expect(clippy::disallowed_methods, reason = "the test modifies the files of another process")]
     fn indexes_are_made_anew(&self, cluster: &mut Cluster) {
         run(&mut cluster.ozone(&["admin", "replicationmanager", "stop"]));
         let before = replicas(cluster);
@@ -151,23 +154,23 @@ impl DatanodeFaults {
             let again = cluster.kill_role(&role);
             let indexes = VOLUMES.map(|volume| cluster.data().join(&role).join(volume).join("index"));
             for index in indexes.iter().filter(|index| index.exists()) {
-                std::fs::remove_dir_all(index).expect("it is gone");
+                std::fs::remove_dir_all(index).expect("failed to remove the index");
             }
             cluster.revive(&role, again);
         }
         let mut told = Instant::now();
-        within(HEALING_MAX, "datanodes have what they had", || {
+        within(HEALING_MAX, "datanodes report the same replicas as before", || {
             let now = replicas(cluster);
             let is_other = |(id, replicas): &(&u64, &Replicas)| {
-                // Some were deleted, or packed anew, meanwhile.
+                // Some containers were deleted or repacked in the meantime.
                 let Some(now) = now.get(*id) else { return false };
-                // What rotted where nobody reads is found only now.
+                // Rebuilding the index may reveal corruption that no read had detected.
                 replicas.iter().any(|(node, had)| now.get(node).is_none_or(|has| has != had && has != "UNHEALTHY"))
             };
             let other: Vec<_> = before.iter().filter(is_other).collect();
             if told.elapsed() > HEALING_MAX / 4 {
                 let now = other.iter().map(|(id, _)| now.get(*id)).collect::<Vec<_>>();
-                eprintln!("it takes long: of {} containers {other:?} are {now:?}", before.len());
+                eprintln!("still waiting for {} containers; expected {other:?}, found {now:?}", before.len());
                 told = Instant::now();
             }
             other.is_empty().then_some(())
@@ -190,12 +193,14 @@ impl DatanodeFaults {
         disks
     }
 
-    /// Waits until nothing that was written so far lacks a copy, so that what is lost for good next is not the last one: it is closed, found to be whole or not by the scanners where bytes rotted, and healed.
+    /// Waits until all data written so far is fully replicated, so that the next destructive fault cannot destroy the
+    /// last replica. Closes the containers, waits for the scanners if the previous fault was corruption, and waits for
+    /// repair.
     fn settled(&self, cluster: &Cluster, last: Option<Fault>) {
         let active = || -> Vec<u64> {
             let all = ask(cluster, &["admin", "container", "list", "-a"]);
             let is_active = |container: &&Value| container["state"] == "OPEN" || container["state"] == "CLOSING";
-            let active = all.as_array().expect("a list").iter().filter(is_active);
+            let active = all.as_array().expect("expected a JSON array").iter().filter(is_active);
             active.filter_map(|container| container["containerID"].as_u64()).collect()
         };
         let concerned = active();
@@ -203,23 +208,23 @@ impl DatanodeFaults {
         if !ids.is_empty() {
             run(cluster.ozone(&["admin", "container", "close"]).args(ids));
         }
-        within(HEALING_MAX, "containers close", || {
+        within(HEALING_MAX, "the containers are closed", || {
             let left = active();
             concerned.iter().all(|id| !left.contains(id)).then_some(())
         });
-        // The turn under way, one over all of it, and one more in which what that found becomes known.
+        // Wait for three scans: the one in progress, one complete scan, and one during which its findings are reported.
         for _ in 0..if last == Some(Fault::Rot) { 3 } else { 0 } {
             let before = self.scans(cluster);
-            within_or_why(HEALING_MAX, "disks are scanned", || {
+            within_or_why(HEALING_MAX, "every disk starts a new scan", || {
                 let now = self.scans(cluster);
                 let still = before.iter().find(|(note, turn)| now.get(*note) == Some(turn));
-                still.map_or(Ok(()), |(note, _)| Err(format!("{} stays as it is", note.display())))
+                still.map_or(Ok(()), |(note, _)| Err(format!("{} has not changed", note.display())))
             });
         }
         self.healed(cluster);
     }
 
-    /// When the turn of each scanner began.
+    /// Returns the start time of each disk volume's current scan.
     fn scans(&self, cluster: &Cluster) -> BTreeMap<PathBuf, String> {
         let notes = (1..=self.datanodes)
             .flat_map(|n| VOLUMES.map(|volume| cluster.data().join(format!("dn{n}/{volume}/scanned"))));
@@ -230,7 +235,7 @@ impl DatanodeFaults {
         notes.filter_map(begun).collect()
     }
 
-    /// Waits until all datanodes serve, and all containers that closed have the copies that they should, all alike.
+    /// Waits until all datanodes are healthy and every closed container has the right number of identical replicas.
     fn healed(&self, cluster: &Cluster) {
         let mut told = Instant::now();
         let whole = || {
@@ -240,7 +245,7 @@ impl DatanodeFaults {
             let unwell = bad.iter().any(|health| report["stats"][health] != 0);
             let all_there = healthy.as_array().is_some_and(|nodes| nodes.len() == self.datanodes as usize);
             if told.elapsed() > HEALING_MAX / 4 {
-                eprintln!("it takes long: {report}, and of {} datanodes are healthy: {healthy}", self.datanodes);
+                eprintln!("still waiting for repair: {report}; healthy datanodes out of {}: {healthy}", self.datanodes);
                 for container in report["worst"].as_array().into_iter().flatten().take(3) {
                     eprintln!(
                         "{}",
@@ -251,14 +256,14 @@ impl DatanodeFaults {
             }
             (!unwell && all_there && report["copying"] == 0).then_some(())
         };
-        within(HEALING_MAX, "all containers are whole", whole);
+        within(HEALING_MAX, "all containers are repaired", whole);
     }
 }
 
-/// Replicas of a container by datanode: blocks, bytes and digest, or UNHEALTHY.
+/// A container's replicas by datanode. Each value is the block count, size and digest, or `UNHEALTHY`.
 type Replicas = BTreeMap<String, String>;
 
-/// Those of CLOSED containers.
+/// Returns the replicas of all closed containers, by container ID.
 fn replicas(cluster: &Cluster) -> BTreeMap<u64, Replicas> {
     let all = ask(cluster, &["admin", "container", "list", "-a"]);
     let closed = all.as_array().into_iter().flatten().filter(|container| container["state"] == "CLOSED");
@@ -271,17 +276,21 @@ fn replicas(cluster: &Cluster) -> BTreeMap<u64, Replicas> {
     closed.filter_map(|container| Some((container["containerID"].as_u64()?, replicas(container)))).collect()
 }
 
-/// What the OM says of the bucket is what a listing adds up to.
+/// Asserts that the OM's usage counters for the bucket match a listing of its keys.
 fn are_counted(cluster: &Cluster) {
     let bucket = ask(cluster, &["sh", "bucket", "info", "/s3v/load"]);
     let keys = ask(cluster, &["sh", "key", "list", "-a", "/s3v/load"]);
-    let keys = keys.as_array().expect("a list");
+    let keys = keys.as_array().expect("expected a JSON array");
     let bytes: u64 = keys.iter().filter_map(|key| key["dataSize"].as_u64()).sum();
     let counted = (bucket["usedNamespace"].as_u64(), bucket["dataSize"].as_u64());
-    assert_eq!(counted, (Some(keys.len() as u64), Some(bytes)), "keys and bytes of {bucket}");
+    assert_eq!(
+        counted,
+        (Some(keys.len() as u64), Some(bytes)),
+        "the key and byte counts do not match the listing: {bucket}"
+    );
 }
 
-/// Once all keys are deleted, and what nobody committed has run out, no datanode has a block any more.
+/// Deletes all keys, and asserts that no datanode holds a block once the unused grants have expired.
 fn leaves_nothing(cluster: &Cluster) {
     run(&mut cluster.ozone(&["sh", "bucket", "delete", "-r", "--yes", "/s3v/load"]));
     let mut told = Instant::now();
@@ -292,20 +301,20 @@ fn leaves_nothing(cluster: &Cluster) {
         };
         let left: Vec<&Value> = all.as_array()?.iter().filter(has_blocks).collect();
         if told.elapsed() > HEALING_MAX {
-            eprintln!("it takes long: {left:?}");
+            eprintln!("still waiting for blocks to be deleted: {left:?}");
             told = Instant::now();
         }
         left.is_empty().then_some(())
     });
 }
 
-/// The answer to a command; nothing where it fails.
+/// Runs an `ozone` command with `--json` and returns its output, or `Null` if the command fails.
 fn ask(cluster: &Cluster, line: &[&str]) -> Value {
-    let output = cluster.ozone(&[line, &["--json"]].concat()).output().expect("the program runs");
+    let output = cluster.ozone(&[line, &["--json"]].concat()).output().expect("failed to run ozone");
     serde_json::from_slice(&output.stdout).unwrap_or_default()
 }
 
-/// Whether the SCM knows that a datanode does without one of its disks.
+/// Returns whether the SCM knows of a failed disk volume on the datanode.
 fn has_failed_volume(cluster: &Cluster, role: &str) -> bool {
     let port = cluster.roles().iter().find(|at| at.name == role).map(|at| at.address.clone());
     let port = port.and_then(|address| Some(address.parse::<SocketAddr>().ok()?.port()));
@@ -317,13 +326,13 @@ fn has_failed_volume(cluster: &Cluster, role: &str) -> bool {
 fn links(cluster: &Cluster) -> Links {
     let datanodes = cluster.roles().into_iter().filter(|role| role.name.starts_with("dn"));
     let link = |role: RoleAt| {
-        let listens: SocketAddr = role.address.parse().expect("an address");
+        let listens: SocketAddr = role.address.parse().expect("expected a socket address");
         (role.name, Link::new(SocketAddr::new(REACHED_AT, listens.port()), listens))
     };
     datanodes.map(link).collect()
 }
 
-#[expect(clippy::disallowed_methods, reason = "the disk is another program's")]
+#[expect(clippy::disallowed_methods, reason = "the test modifies the files of another process")]
 fn happen(fault: Fault, cluster: &mut Cluster, role: &str, disks: &[Disk], link: &Link, random: &mut Random) {
     let away = Duration::from_millis(random.below(5_000));
     match fault {
@@ -346,17 +355,18 @@ fn happen(fault: Fault, cluster: &mut Cluster, role: &str, disks: &[Disk], link:
         Fault::Wipe => {
             let again = cluster.kill_role(role);
             disks.iter().for_each(Disk::replace);
-            for entry in std::fs::read_dir(cluster.data().join(role)).expect("its folder is listed") {
-                let path = entry.expect("it is listed").path();
+            for entry in std::fs::read_dir(cluster.data().join(role)).expect("failed to list the datanode's directory")
+            {
+                let path = entry.expect("failed to read a directory entry").path();
                 if disks.iter().all(|disk| disk.path() != path) {
                     let gone = if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
-                    gone.expect("it is gone");
+                    gone.expect("failed to wipe the datanode's directory");
                 }
             }
             cluster.revive(role, again);
-            // A disk that others fill before it is a volume is rightly refused.
+            // Wait for initialization, because the datanode correctly rejects a new disk that is already full.
             let is_volume = |disk: &Disk| disk.path().join("index").exists();
-            within(HEALING_MAX, "new disks are volumes", || disks.iter().all(is_volume).then_some(()));
+            within(HEALING_MAX, "the new disks are initialized", || disks.iter().all(is_volume).then_some(()));
         }
         Fault::Fill => {
             let give_back = disks[random.below(2) as usize].fill();
@@ -365,9 +375,7 @@ fn happen(fault: Fault, cluster: &mut Cluster, role: &str, disks: &[Disk], link:
         }
         Fault::Hang => {
             let answer_again = disks[random.below(2) as usize].hang();
-            within(HEALING_MAX, "the disk that hangs is taken out of use", || {
-                has_failed_volume(cluster, role).then_some(())
-            });
+            within(HEALING_MAX, "the hung disk is marked as failed", || has_failed_volume(cluster, role).then_some(()));
             answer_again();
             let again = cluster.kill_role(role);
             cluster.revive(role, again);
@@ -387,25 +395,25 @@ fn happen(fault: Fault, cluster: &mut Cluster, role: &str, disks: &[Disk], link:
     }
 }
 
-/// Flips a bit somewhere in some of a datanode's segments.
-#[expect(clippy::disallowed_methods, reason = "the disk is another program's")]
+/// Flips one random bit in some of a datanode's segments.
+#[expect(clippy::disallowed_methods, reason = "the test modifies the files of another process")]
 fn rot(folder: &Path, random: &mut Random) {
     use std::os::unix::fs::FileExt;
     let is_segment = |path: &PathBuf| path.extension().is_some_and(|end| end == "bulk" || end == "small");
     for path in files(folder).into_iter().filter(is_segment) {
-        // It may just be removed, or rewritten.
+        // The datanode may have just deleted or compacted the segment.
         let Ok(file) = std::fs::File::options().read(true).write(true).open(&path) else { continue };
         let length = file.metadata().map_or(0, |file| file.len());
         if length == 0 || random.below(4) != 0 {
             continue;
         }
         let (at, mut byte) = (random.below(length), [0]);
-        file.read_exact_at(&mut byte, at).expect("it is read");
-        file.write_all_at(&[byte[0] ^ 1 << random.below(8)], at).expect("it is written to");
+        file.read_exact_at(&mut byte, at).expect("failed to read the segment");
+        file.write_all_at(&[byte[0] ^ 1 << random.below(8)], at).expect("failed to corrupt the segment");
     }
 }
 
-/// All files below a folder.
+/// Returns all files under a directory, recursively.
 pub fn files(folder: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()

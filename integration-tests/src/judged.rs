@@ -1,4 +1,5 @@
-//! Members die and stand still while clients collide, and an independent judge reads what the clients were told.
+//! Linearizability test: kills and pauses managers while clients contend for keys, then passes the clients' history to
+//! an independent checker.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -15,28 +16,29 @@ use crate::program::root;
 use crate::random::Random;
 use crate::wait::eventually;
 
-/// A cluster of three members in each group whose clients collide on few keys, and faults one after the other.
+/// A test that injects a sequence of faults into three OMs and three SCMs while clients contend for a few keys.
 #[derive(Clone, Debug)]
 pub struct JudgedFaults {
-    /// For how long.
+    /// How long to inject faults.
     pub time: Duration,
-    /// From one fault to the next; longer where one lasts longer.
+    /// Minimum time between the starts of two faults.
     pub every: Duration,
-    /// Chooses the faults, and what clients do.
+    /// Seed for the faults and the clients' operations.
     pub seed: u64,
 }
 
-/// What is done to a group. Every one is undone before the next.
+/// A fault injected into a group. Each fault is undone before the next one starts.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     KillLeader,
     KillFollower,
     KillAll,
-    /// The leader stands still, another takes over, and the old one goes on, believing that it leads.
+    /// Pauses the leader until another member takes over. The old leader then resumes, still believing that it leads.
     PauseLeader,
-    /// The same, and the successor dies: the old leader is needed for a quorum.
+    /// Like `PauseLeader`, but also kills the new leader, so that the quorum needs the old leader.
     PauseLeaderKillSuccessor,
-    /// Now this member stands still, now that one, for about as long as it takes to be given up: leadership changes to and fro, and leases end.
+    /// Pauses random members for about one election timeout each, so that leadership changes repeatedly and leases
+    /// expire.
     Stutter,
 }
 
@@ -50,20 +52,20 @@ const FAULTS: [Fault; 6] = [
 ];
 
 impl JudgedFaults {
-    /// Runs it, and has the history judged.
+    /// Runs the test and checks the history.
     ///
     /// # Panics
-    /// Where the history is not linearizable, an answer came that no S3 server may give, the cluster does not recover, or its members differ. History, pictures of
-    /// it and logs are kept then, and the message says where.
+    /// If the history is not linearizable, a response is invalid for S3, the cluster does not recover, or its members
+    /// diverge. The history, its visualizations and the logs are then kept, and their location is printed.
     pub fn run(&self) {
         let mut cluster = Cluster::start(Options { oms: 3, scms: 3, ..Options::processes() });
         let evidence = Evidence::of(&cluster);
-        // Small values lie in the one with the key, in the other on datanodes.
+        // One bucket stores small values inline in the OM, and the other stores them on datanodes.
         for (bucket, inline) in [("inline", "always"), ("blocks", "never")] {
             run(&mut cluster.ozone(&["sh", "bucket", "create", &format!("/s3v/{bucket}"), "--inline", inline]));
         }
         let history = evidence.path().join("history.jsonl");
-        // Two gateways: they need not agree on who leads.
+        // Use two gateways, because they may disagree about the leader.
         let endpoints = [cluster.endpoint().to_owned(), another_gateway(&mut cluster)];
         let mut client = python(&cluster, "colliding_load.py");
         client.arg("--history").arg(&history).args(["--seed", &self.seed.to_string()]);
@@ -73,7 +75,7 @@ impl JudgedFaults {
 
         let mut random = Random(self.seed);
         let (started, mut faults) = (Instant::now(), 0);
-        // Each fault has its turn, so that short runs have them all; on whom and for how long is random.
+        // Cycle through the faults, so that even a short run includes all of them. Targets and durations are random.
         for fault in FAULTS.iter().cycle() {
             let begun = Instant::now();
             if started.elapsed() >= self.time || load.has_ended() {
@@ -81,7 +83,7 @@ impl JudgedFaults {
             }
             let group = if random.below(4) == 0 { Group::Scm } else { Group::Om };
             fault.strike(group, &mut cluster, &mut load, &mut random);
-            eventually("somebody leads", || group.leader(&cluster));
+            eventually("the group has a leader", || group.leader(&cluster));
             load.progress(50);
             faults += 1;
             std::thread::sleep(self.every.saturating_sub(begun.elapsed()));
@@ -96,14 +98,15 @@ impl JudgedFaults {
 
 impl Fault {
     fn strike(self, group: Group, cluster: &mut Cluster, load: &mut Load, random: &mut Random) {
-        let leader = eventually("somebody leads", || group.leader(cluster));
+        let leader = eventually("the group has a leader", || group.leader(cluster));
         let members = group.members(cluster);
         let others: Vec<&String> = members.iter().filter(|member| **member != leader).collect();
         let down = Duration::from_millis(random.below(2000));
         let pause = Duration::from_millis(1000 + random.below(4000));
         let kill = |cluster: &mut Cluster, load: &mut Load, victims: &[&String]| {
             load.tell(&format!("fault kill -9 of {victims:?}"));
-            // All at the same moment: to kill one takes until it is gone.
+            // Pause all victims first so that they fail simultaneously, because each kill waits for its process to
+            // exit.
             victims.iter().for_each(|victim| cluster.pause_role(victim));
             let dead: Vec<_> = victims.iter().map(|victim| (*victim, cluster.kill_role(victim))).collect();
             std::thread::sleep(down);
@@ -131,7 +134,8 @@ impl Fault {
                 cluster.pause_role(&leader);
                 std::thread::sleep(pause);
                 if matches!(self, Self::PauseLeaderKillSuccessor) {
-                    let successor = eventually("a successor", || group.leader(cluster).filter(|now| *now != leader));
+                    let successor =
+                        eventually("a new leader is elected", || group.leader(cluster).filter(|now| *now != leader));
                     load.tell(&format!("fault kill -9 of {successor}"));
                     let again = cluster.kill_role(&successor);
                     load.tell(&format!("fault SIGCONT of {leader}"));
@@ -148,15 +152,16 @@ impl Fault {
     }
 }
 
-/// Has a history judged by the Go program in `integration-tests/judge`; returns its summary.
+/// Checks a history with the Go program in `integration-tests/judge`, and returns its summary.
 ///
 /// # Panics
-/// With what it says, where the history is not linearizable.
+/// If the history is not linearizable. The message includes the checker's output.
 pub fn judge(history: &Path) -> String {
     run(go().args(["run", ".", "-limit", "60s"]).arg(history)).trim().to_owned()
 }
 
-/// Go in the judge's folder. Its module is fetched once and then lies in Go's own cache.
+/// Returns a `go` command that runs in the checker's directory. Go downloads the checker's dependency once and caches
+/// it.
 pub fn go() -> Command {
     let mut command = Command::new("go");
     command
@@ -166,9 +171,14 @@ pub fn go() -> Command {
     command
 }
 
-/// Starts a second S3 gateway; returns its endpoint.
+/// Starts a second S3 gateway and returns its endpoint.
 fn another_gateway(cluster: &mut Cluster) -> String {
-    let port = || TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).expect("a free port").port();
+    let port = || {
+        TcpListener::bind("127.0.0.1:0")
+            .and_then(|socket| socket.local_addr())
+            .expect("failed to find a free port")
+            .port()
+    };
     let address = format!("127.0.0.1:{}", port());
     let log = cluster.data().join("log/s3g2");
     let mut command = cluster.command_of("s3g");
@@ -185,21 +195,25 @@ fn another_gateway(cluster: &mut Cluster) -> String {
     format!("http://{address}")
 }
 
-/// A folder for the history that outlives a panic, and the cluster's logs with it.
+/// A temporary directory for the history. If the test panics, the directory is kept and the cluster's logs are copied
+/// into it.
 struct Evidence {
     folder: Option<TempDir>,
     logs: PathBuf,
 }
 
 impl Evidence {
-    /// To be dropped before the cluster is.
+    /// Creates the directory. The result must be dropped before the cluster, which deletes the logs.
     fn of(cluster: &Cluster) -> Self {
-        let folder = tempfile::Builder::new().prefix("ozone-history-").tempdir().expect("a temporary folder");
+        let folder = tempfile::Builder::new()
+            .prefix("ozone-history-")
+            .tempdir()
+            .expect("failed to create a temporary directory");
         Self { folder: Some(folder), logs: cluster.data().join("log") }
     }
 
     fn path(&self) -> &Path {
-        self.folder.as_ref().expect("it is there until the end").path()
+        self.folder.as_ref().expect("the directory should exist until drop").path()
     }
 }
 
@@ -209,7 +223,7 @@ impl Drop for Evidence {
             && let Some(folder) = self.folder.take()
         {
             let folder = folder.keep();
-            // What cannot be copied is told by `cp`, and nothing else can be done about it here.
+            // `cp` prints its own errors, and nothing more can be done about them here.
             let _status = Command::new("cp").arg("-r").arg(&self.logs).arg(&folder).status();
             eprintln!("history and logs are kept in {}", folder.display());
         }

@@ -1,6 +1,8 @@
-//! Real processes, real clients: starts clusters with the built program, loads them, kills them, and checks what they keep.
+//! End-to-end test harness: starts clusters from the built `ozone` binary, runs real clients against them, injects
+//! faults and checks the stored data.
 //!
-//! Everything goes through the program's own command line, its files for shells and its network; nothing of the workspace is linked in.
+//! The harness uses only the binary's command line, its `cluster.env` file and its network endpoints. It links no other
+//! crate of the workspace.
 
 mod clients;
 mod cluster;

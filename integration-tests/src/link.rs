@@ -1,32 +1,32 @@
-//! A network that fails in one direction: TCP connections go through here, and bytes can be held back on their way to one end. They are not lost, only late, as where
-//! TCP sends again what did not arrive.
+//! A TCP proxy that simulates a one-way network partition by holding back the bytes that travel to one end. The bytes
+//! are delayed rather than lost, as with TCP retransmission.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
-/// An end of a connection.
+/// One end of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum End {
-    /// Who connected.
+    /// The end that opened the connection.
     Client,
-    /// Whom it asks.
+    /// The end that accepted the connection.
     Server,
 }
 
 #[derive(Default)]
 struct Gate {
-    /// What is on its way to this end waits.
+    /// The end to which traffic is currently held back, if any.
     cut: Mutex<Option<End>>,
     healed: Condvar,
-    /// Nobody may connect any more.
+    /// Whether the link has stopped accepting connections.
     closed: AtomicBool,
 }
 
 impl Gate {
     fn cut(&self) -> MutexGuard<'_, Option<End>> {
-        self.cut.lock().expect("nobody panics with it")
+        self.cut.lock().expect("the lock should not be poisoned")
     }
 
     fn pass(&self, towards: End) {
@@ -34,19 +34,19 @@ impl Gate {
     }
 }
 
-/// See the module. Dropping it closes the address; connections go on.
+/// A TCP proxy in front of one server. Dropping it closes the listener, but existing connections continue.
 pub struct Link {
     at: SocketAddr,
     gate: Arc<Gate>,
 }
 
 impl Link {
-    /// Who connects to `at` reaches `server`.
+    /// Starts a proxy that listens on `address` and forwards to `server`.
     ///
     /// # Panics
-    /// Where the address is taken.
+    /// If the address is in use.
     pub fn new(at: SocketAddr, server: SocketAddr) -> Self {
-        let listener = TcpListener::bind(at).unwrap_or_else(|error| panic!("{at}: {error}"));
+        let listener = TcpListener::bind(at).unwrap_or_else(|error| panic!("failed to bind {at}: {error}"));
         let gate = Arc::new(Gate::default());
         let held = gate.clone();
         std::thread::spawn(move || {
@@ -54,19 +54,19 @@ impl Link {
                 if held.closed.load(Ordering::SeqCst) {
                     return;
                 }
-                // A server that does not run shows as a connection that ends at once.
+                // If the server is down, the client sees its connection close immediately.
                 let _ = client.and_then(|client| connect(client, server, &held));
             }
         });
         Self { at, gate }
     }
 
-    /// Holds back what is on its way to one end.
+    /// Holds back all traffic toward one end.
     pub fn cut(&self, towards: End) {
         *self.gate.cut() = Some(towards);
     }
 
-    /// All that was held back arrives.
+    /// Ends the partition and delivers the delayed bytes.
     pub fn heal(&self) {
         *self.gate.cut() = None;
         self.gate.healed.notify_all();
@@ -77,7 +77,7 @@ impl Drop for Link {
     fn drop(&mut self) {
         self.heal();
         self.gate.closed.store(true, Ordering::SeqCst);
-        // Wakes its thread.
+        // Wake the accept thread so that it exits.
         let _ = TcpStream::connect(self.at);
     }
 }
@@ -90,7 +90,7 @@ fn connect(client: TcpStream, server: SocketAddr, gate: &Arc<Gate>) -> io::Resul
     for ((from, to), towards) in [((client, server), End::Server), (back, End::Client)] {
         let gate = gate.clone();
         std::thread::spawn(move || {
-            // Either end may go away at any time.
+            // Either end may disconnect at any time.
             let _ = pump(&from, &to, &gate, towards);
             let _ = (from.shutdown(Shutdown::Read), to.shutdown(Shutdown::Write));
         });

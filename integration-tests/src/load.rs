@@ -1,4 +1,4 @@
-//! The load checker (clients/load_checker.py) at work on a cluster.
+//! Runs the load checker (`clients/load_checker.py`) against a cluster.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use crate::clients::{python, run};
 use crate::cluster::Cluster;
 use crate::wait::within;
 
-/// A running load of 16 threads.
+/// A running load generator with 16 threads.
 pub struct Load {
     child: Child,
     acks: Arc<AtomicU64>,
@@ -21,7 +21,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// What the checker knows between rounds.
+    /// Returns the path of the file in which the checker keeps its state between rounds.
     pub fn state(cluster: &Cluster, bucket: &str) -> PathBuf {
         cluster.scratch().join(format!("{bucket}.state"))
     }
@@ -32,10 +32,10 @@ impl Load {
         command
     }
 
-    /// Starts it. With `strict` no request may fail beyond boto3's own retries.
+    /// Starts the load. If `strict` is set, a request that fails despite boto3's retries fails the test.
     ///
     /// # Panics
-    /// Where it does not start.
+    /// If the checker fails to start.
     pub fn start(cluster: &Cluster, bucket: &str, seed: u64, strict: bool) -> Self {
         let mut command = Self::command(cluster, bucket, "run");
         command.args(["--seed", &seed.to_string()]);
@@ -45,14 +45,15 @@ impl Load {
         Self::spawn(command)
     }
 
-    /// Starts a client that loads until its stdin closes and tells its progress as the load checker does.
+    /// Starts a client that generates load until its stdin closes, and that reports progress in the load checker's
+    /// format.
     ///
     /// # Panics
-    /// Where it does not start.
+    /// If the client fails to start.
     pub fn spawn(mut command: Command) -> Self {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().expect("python runs");
-        let lines = BufReader::new(child.stdout.take().expect("it was piped"));
+        let mut child = command.spawn().expect("failed to run Python");
+        let lines = BufReader::new(child.stdout.take().expect("stdout should be piped"));
         let (acks, ended) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
         let (counted, over) = (acks.clone(), ended.clone());
         let reader = std::thread::spawn(move || {
@@ -69,51 +70,51 @@ impl Load {
         Self { child, acks, ended, reader }
     }
 
-    /// Writes a line to its stdin.
+    /// Writes a line to the client's stdin.
     pub fn tell(&mut self, line: &str) {
-        let stdin = self.child.stdin.as_mut().expect("it is open until the end");
-        // Where the client ended by itself, `end` tells why.
+        let stdin = self.child.stdin.as_mut().expect("stdin should be open until the load ends");
+        // If the client has already exited, `finish` reports the reason.
         let _ = writeln!(stdin, "{line}").and_then(|()| stdin.flush());
     }
 
-    /// Changes acknowledged so far.
+    /// Returns the number of changes acknowledged so far.
     pub fn acks(&self) -> u64 {
         self.acks.load(Ordering::Relaxed)
     }
 
-    /// Whether it ended by itself: something was wrong.
+    /// Returns whether the client has exited early, which means that it found an error.
     pub fn has_ended(&self) -> bool {
         self.ended.load(Ordering::Relaxed)
     }
 
-    /// Waits until `more` further changes were acknowledged.
+    /// Waits until `count` more changes are acknowledged, or until the client exits.
     ///
     /// # Panics
-    /// Where that takes more than two minutes, or the load ends by itself.
+    /// If that takes more than two minutes.
     pub fn progress(&self, more: u64) {
         let target = self.acks() + more;
-        within(Duration::from_secs(120), &format!("{target} acknowledged changes"), || {
-            // What went wrong then is on its stderr, which `end` shows.
+        within(Duration::from_secs(120), &format!("{target} changes are acknowledged"), || {
+            // If the client exited, `finish` shows the error from its stderr.
             (self.acks() >= target || self.ended.load(Ordering::Relaxed)).then_some(())
         });
     }
 
-    /// Ends it and returns its summary.
+    /// Stops the load and returns its summary.
     ///
     /// # Panics
-    /// With what it saw, where that was wrong.
+    /// If the client found an error. The message includes its stderr.
     pub fn end(mut self) -> String {
         drop(self.child.stdin.take());
-        let output = self.child.wait_with_output().expect("it ends");
-        let summary = self.reader.join().expect("the reader does not panic");
-        assert!(output.status.success(), "the load saw: {}", String::from_utf8_lossy(&output.stderr));
+        let output = self.child.wait_with_output().expect("failed to wait for the load generator");
+        let summary = self.reader.join().expect("the reader thread panicked");
+        assert!(output.status.success(), "the load generator failed: {}", String::from_utf8_lossy(&output.stderr));
         summary
     }
 
-    /// Reads everything back and compares; returns the summary.
+    /// Reads back every object, compares it with the checker's state, and returns the summary.
     ///
     /// # Panics
-    /// With every object that is not what it may be.
+    /// If any object has unexpected content. The message lists all such objects.
     pub fn verify(cluster: &Cluster, bucket: &str) -> String {
         run(&mut Self::command(cluster, bucket, "verify")).trim().to_owned()
     }

@@ -1,4 +1,4 @@
-//! Members of the key-space manager and the container manager: who leads, who agrees, who dies.
+//! Helpers for the OM and SCM groups: finding and killing the leader, and checking that members agree.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -10,17 +10,17 @@ use crate::cluster::{Cluster, Options, RoleAt};
 use crate::load::Load;
 use crate::wait::{eventually, within};
 
-/// One of the two groups.
+/// One of the two Raft groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Group {
-    /// The key-space manager.
+    /// The Ozone Managers.
     Om,
-    /// The container manager.
+    /// The Storage Container Managers.
     Scm,
 }
 
 impl Group {
-    /// As commands and roles name it.
+    /// Returns the group's name as used in commands and role names.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Om => "om",
@@ -32,10 +32,11 @@ impl Group {
         cluster.ozone(&["admin", self.name(), "roles", "--json"])
     }
 
-    /// What its members say of the group; `address`: this member alone, as it sees it.
+    /// Returns the JSON output of `ozone admin GROUP roles`. If `address` is given, queries only that member for its
+    /// own view.
     ///
     /// # Panics
-    /// Where nobody answers.
+    /// If no member responds.
     pub fn roles(self, cluster: &Cluster, address: Option<&str>) -> Value {
         let mut command = self.roles_command(cluster);
         if let Some(address) = address {
@@ -45,9 +46,9 @@ impl Group {
         serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"))
     }
 
-    /// Name of the role that leads, such as `om2`; `None` while nobody does, or nobody answers.
+    /// Returns the leader's role name, such as `om2`. Returns `None` if there is no leader or no member responds.
     pub fn leader(self, cluster: &Cluster) -> Option<String> {
-        let output = self.roles_command(cluster).output().expect("the program runs");
+        let output = self.roles_command(cluster).output().expect("failed to run ozone");
         let roles: Value = serde_json::from_slice(&output.stdout).ok()?;
         let members = roles["members"].as_array()?;
         let leader = members.iter().find(|member| member["role"] == "LEADER")?;
@@ -55,12 +56,12 @@ impl Group {
         cluster.roles().into_iter().find(|role| role.address == address).map(|role| role.name)
     }
 
-    /// Where its members are.
+    /// Returns the addresses of the members.
     pub fn addresses(self, cluster: &Cluster) -> Vec<String> {
         self.members_at(cluster).map(|role| role.address).collect()
     }
 
-    /// Names of its members' roles.
+    /// Returns the role names of the members.
     pub fn members(self, cluster: &Cluster) -> Vec<String> {
         self.members_at(cluster).map(|role| role.name).collect()
     }
@@ -72,10 +73,10 @@ impl Group {
         cluster.roles().into_iter().filter(is)
     }
 
-    /// Waits until all members have applied as much and have the same digest.
+    /// Waits until all members have the same applied index and the same state digest.
     ///
     /// # Panics
-    /// Where they differ, or do not come as far.
+    /// If two members have different digests at the same index, or if the members do not catch up in time.
     pub fn agree(self, cluster: &Cluster) {
         let addresses = self.addresses(cluster);
         let mut seen = Vec::new();
@@ -88,41 +89,42 @@ impl Group {
                 })
                 .collect();
             for (one, two) in seen.iter().zip(&seen[1..]) {
-                assert!(one.0 != two.0 || one.1 == two.1, "members that applied as much differ: {seen:?}");
+                assert!(one.0 != two.0 || one.1 == two.1, "members diverge at the same applied index: {seen:?}");
             }
             seen.iter().all(|member| *member == seen[0]).then_some(())
         });
     }
 
-    /// kill -9 of whoever leads; returns its name once another leads.
+    /// Kills the leader with SIGKILL and waits for a new one. Returns the old leader's role name and the command that
+    /// restarts it.
     ///
     /// # Panics
-    /// Where nobody leads within 20 seconds.
+    /// If no leader is elected within a minute.
     pub fn kill_leader(self, cluster: &mut Cluster) -> (String, Command) {
-        let leader = eventually("somebody leads", || self.leader(cluster));
+        let leader = eventually("the group has a leader", || self.leader(cluster));
         let again = cluster.kill_role(&leader);
-        eventually("another member leads", || self.leader(cluster).filter(|now| *now != leader));
+        eventually("a new leader is elected", || self.leader(cluster).filter(|now| *now != leader));
         (leader, again)
     }
 }
 
-/// A load under which leaders die one after the other.
+/// A test that repeatedly kills leaders under load.
 #[derive(Clone, Debug)]
 pub struct LeaderKills {
-    /// For how long.
+    /// How long to keep killing leaders.
     pub time: Duration,
-    /// From one death to the next.
+    /// Minimum time between two kills.
     pub every: Duration,
-    /// Makes the load another one.
+    /// Seed for the load.
     pub seed: u64,
 }
 
 impl LeaderKills {
-    /// Loads a cluster whose groups have three members each, kills who leads, now of the one group, now of the other, starts it again, and compares everything
-    /// in the end.
+    /// Runs a load against three OMs and three SCMs, while alternately killing and restarting the leader of each group.
+    /// Verifies all data at the end.
     ///
     /// # Panics
-    /// At a request that failed beyond its client's own retries, an acknowledged change that is lost, or members that differ.
+    /// If a request fails despite the client's retries, an acknowledged change is lost, or the members diverge.
     pub fn run(&self) {
         let mut cluster = Cluster::start(Options { oms: 3, scms: 3, ..Options::processes() });
         run(&mut cluster.ozone(&["sh", "bucket", "create", "/s3v/load"]));
@@ -138,7 +140,7 @@ impl LeaderKills {
             cluster.revive(&role, again);
             std::thread::sleep(self.every.saturating_sub(begun.elapsed()));
         }
-        eprintln!("{kills} leaders died: {}", load.end());
+        eprintln!("killed {kills} leaders: {}", load.end());
         eprintln!("{}", Load::verify(&cluster, "load"));
         Group::Om.agree(&cluster);
         Group::Scm.agree(&cluster);

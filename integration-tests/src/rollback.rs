@@ -1,7 +1,7 @@
-//! Starts members of a role on older, truncated or empty data directories, and checks that nothing is lost by it.
+//! Starts members of a role on older, truncated or empty data directories, and checks that no data is lost.
 //!
-//! A cluster must heal itself when one member is damaged. When all members of a role are damaged it must refuse to go on
-//! or report the loss, and have every key once the undamaged directories are put back.
+//! If one member is damaged, the cluster must repair itself. If all members of a role are damaged, the cluster must
+//! refuse to continue or report the loss, and every key must be readable once the undamaged directories are restored.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -16,11 +16,11 @@ use crate::datanode_faults::files;
 use crate::managers::Group;
 use crate::wait::within_or_why;
 
-/// How long the cluster may take to reach an expected state.
+/// Maximum time for the cluster to reach an expected state.
 const DEADLINE: Duration = Duration::from_secs(120);
 /// Files up to this length are written atomically and are not truncated.
 const ATOMIC_FILE_MAX: u64 = 1024;
-/// The kinds of key in each set: bucket suffix, and the flags of the load generator.
+/// The kinds of key in each set, as the bucket suffix and the load generator's flags.
 const KINDS: [(&str, &str); 2] = [("small", "-s 20KiB -n 20"), ("large", "-s 1500KiB -n 2")];
 
 /// A role with durable state.
@@ -32,28 +32,30 @@ pub enum Role {
     Datanode,
 }
 
-/// What happens to a data directory.
+/// A kind of damage to a data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Damage {
-    /// It is replaced by a copy from before the latest writes and deletes.
+    /// The directory is replaced by a copy from before the latest writes and deletes.
     Older,
-    /// Each file that is appended to loses the second half of its contents.
+    /// Each append-only file loses the second half of its contents.
     Truncated,
-    /// It is removed.
+    /// The directory is deleted.
     Wiped,
 }
 
-/// A cluster of three OMs, three SCMs and three datanodes, with a history and an older copy of every directory.
+/// A test fixture with three OMs, three SCMs and three datanodes, a history of writes, and an older copy of every data
+/// directory.
 pub struct Rollback {
-    /// The cluster.
+    /// The cluster under test.
     pub cluster: Cluster,
-    /// The command of each role that was stopped, and the role's name.
+    /// The name and command line of each role that was stopped.
     stopped: Vec<(String, Vec<String>)>,
 }
 
 impl Rollback {
-    /// Starts the cluster and writes the sets `early` and `deleted`, copies all directories, then deletes `deleted` and
-    /// writes `late`, partly into the containers that were open during the copy and partly into new ones.
+    /// Starts the cluster, writes the key sets `early` and `deleted`, and copies all data directories. Then writes
+    /// `late` to the containers that were open during the copy, writes `later` to new containers, and deletes
+    /// `deleted`.
     ///
     /// # Panics
     /// If a step fails.
@@ -87,7 +89,7 @@ impl Rollback {
         }
     }
 
-    /// Kills members, saves their directories and damages them.
+    /// Kills members, saves a copy of their directories, and then damages the directories.
     ///
     /// # Panics
     /// If a directory cannot be copied or changed.
@@ -104,14 +106,14 @@ impl Rollback {
         }
     }
 
-    /// Kills members and starts them on the directories that [`Rollback::damage`] saved.
+    /// Kills members and restarts them on the directories that [`RollbackFixture::damage`] saved.
     pub fn restore(&mut self, names: &[String]) {
         self.stop(names);
         names.iter().for_each(|name| copy(&self.copy_of(name, "newest"), &self.directory(name)));
         self.start(names);
     }
 
-    /// Kills those of the members that run.
+    /// Kills the named members if they are running.
     pub fn stop(&mut self, names: &[String]) {
         for name in names {
             if self.stopped.iter().any(|(known, _)| known == name) {
@@ -132,28 +134,29 @@ impl Rollback {
         }
     }
 
-    /// Returns the command of a stopped member. With `flags`, they replace `--bootstrap`.
+    /// Returns the command of a stopped member. If `flags` is not empty, it replaces `--bootstrap`.
     ///
     /// # Panics
     /// If the member was never stopped.
     pub fn command(&self, name: &str, flags: &[&str]) -> Command {
-        let (_, words) = self.stopped.iter().find(|(known, _)| known == name).expect("the member was stopped");
+        let (_, words) = self.stopped.iter().find(|(known, _)| known == name).expect("the member should be stopped");
         let mut command = Command::new(&words[0]);
         command.args(words[1..].iter().filter(|word| flags.is_empty() || *word != "--bootstrap")).args(flags);
-        let errors = File::create(self.cluster.data().join(format!("log/{name}.stderr"))).expect("a log file");
+        let errors = File::create(self.cluster.data().join(format!("log/{name}.stderr")))
+            .expect("failed to create the log file");
         command.stderr(errors);
         command
     }
 
-    /// Returns what a member printed to standard error since it was last started.
+    /// Returns a member's stderr output since its last start.
     pub fn stderr(&self, name: &str) -> String {
         std::fs::read_to_string(self.cluster.data().join(format!("log/{name}.stderr"))).unwrap_or_default()
     }
 
-    /// Runs a line of `ozone`; returns its standard output, or all that it printed if it failed.
+    /// Runs `ozone` with the space-separated arguments in `line`, and returns its stdout.
     ///
     /// # Errors
-    /// If the command fails.
+    /// If the command fails. The error contains its stdout and stderr.
     pub fn ozone(&self, line: &str) -> Result<String, String> {
         let mut command = self.cluster.ozone(&line.split(' ').collect::<Vec<_>>());
         let Output { status, stdout, stderr } = command.env_remove("OZONE_PIDS").output().map_err(|e| e.to_string())?;
@@ -161,12 +164,12 @@ impl Rollback {
         if status.success() { Ok(stdout.into_owned()) } else { Err(format!("`{line}`: {stdout}{stderr}")) }
     }
 
-    /// Repeats a line of `ozone` until it succeeds.
+    /// Retries an `ozone` command until it succeeds, and returns its stdout.
     pub fn eventually(&self, line: &str) -> String {
         within_or_why(DEADLINE, line, || self.ozone(line))
     }
 
-    /// Repeats a line of `ozone` with `--json` until its output satisfies `holds`, and returns that output.
+    /// Retries an `ozone` command with `--json` until its output satisfies `predicate`, and returns that output.
     pub fn wait_for(&self, line: &str, holds: impl Fn(&Value) -> bool) -> Value {
         within_or_why(DEADLINE, line, || {
             std::thread::sleep(Duration::from_millis(200));
@@ -182,21 +185,21 @@ impl Rollback {
         }
     }
 
-    /// Reads sets and compares every byte.
+    /// Reads the key sets and verifies every byte.
     pub fn verify(&self, sets: &[&str]) {
         for (set, (kind, flags)) in sets.iter().flat_map(|set| KINDS.map(|kind| (set, kind))) {
             self.eventually(&format!("freon ockv -b {set}-{kind} {flags}"));
         }
     }
 
-    /// Deletes a set.
+    /// Deletes a key set.
     pub fn delete(&self, set: &str) {
         for (kind, _) in KINDS {
             self.eventually(&format!("sh bucket delete /vol1/{set}-{kind} --recursive --yes"));
         }
     }
 
-    /// Closes all containers that are open.
+    /// Closes all open containers.
     pub fn close_containers(&self) {
         let containers = self.wait_for("admin container list -a", Value::is_array);
         for container in containers.as_array().into_iter().flatten().filter(|container| container["state"] == "OPEN") {
@@ -204,7 +207,8 @@ impl Rollback {
         }
     }
 
-    /// Waits until the containers hold three replicas of each block of so many sets, and no other block.
+    /// Waits until the containers hold exactly three replicas of each block of `set_count` key sets, and no other
+    /// blocks.
     pub fn wait_for_blocks_of(&self, sets: u64) {
         let blocks = |replica: &Value| replica["numberOfBlocks"].as_u64().unwrap_or(0);
         self.wait_for("admin container list -a", |containers| {
@@ -213,8 +217,8 @@ impl Rollback {
         });
     }
 
-    /// Waits until every datanode has stored marks at least twice since its older copy. The SCM has then had time to
-    /// store the first of them.
+    /// Waits until every datanode has stored its marks at least twice since its older copy was made. The SCM has then
+    /// had time to store the first of these marks.
     fn wait_for_marks(&self) {
         let saves = |directory: PathBuf| -> u64 {
             let text = std::fs::read_to_string(directory.join("MARKS")).unwrap_or_default();
@@ -233,8 +237,8 @@ impl Rollback {
         }
     }
 
-    /// Checks that every key is intact, that new keys overwrite none, and that each block has three replicas and no
-    /// deleted block is left.
+    /// Checks that every key is intact, new keys overwrite no existing data, each block has three replicas, and no
+    /// deleted block remains.
     pub fn check_complete(&self) {
         self.verify(&["early", "late", "later"]);
         self.write("new");
@@ -259,13 +263,13 @@ fn copy(from: &Path, to: &Path) {
     run(Command::new("cp").args(["-a", "--sparse=always"]).arg(from).arg(to));
 }
 
-/// Cuts a file in the middle of its contents, which preallocated zeros at its end are no part of.
+/// Truncates a file to half of its contents, not counting preallocated zeros at its end.
 fn truncate(file: &Path) {
-    let length = std::fs::metadata(file).expect("the file exists").len();
+    let length = std::fs::metadata(file).expect("failed to stat the file").len();
     if length <= ATOMIC_FILE_MAX || file.ends_with("reserve") {
         return;
     }
-    let bytes = std::fs::read(file).expect("the file can be read");
+    let bytes = std::fs::read(file).expect("failed to read the file");
     let contents = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     run(Command::new("truncate").arg(format!("--size={}", contents / 2)).arg(file));
 }

@@ -1,4 +1,4 @@
-//! kill -9 of everything in the middle of a load, or a power cut, and again.
+//! Crash test: repeatedly kills all processes under load, optionally with a simulated power loss.
 
 use std::time::Duration;
 
@@ -9,37 +9,38 @@ use crate::cluster::{Cluster, Options};
 use crate::disks::{self, Disk};
 use crate::load::Load;
 
-/// Whether small values travel in the commit.
+/// Whether small values are stored inline in the OM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Inline {
-    /// They lie on datanodes as the others do.
+    /// Store small values on datanodes, like all other values.
     Off,
-    /// They lie in the key-space manager.
+    /// Store small values in the OM.
     On,
 }
 
-/// So many rounds of load, kill, start and comparison on one cluster.
+/// A test that runs several rounds of load, kill, restart and verification on one cluster.
 #[derive(Clone, Debug)]
 pub struct KillRounds {
-    /// How many.
+    /// Number of rounds.
     pub rounds: u32,
-    /// How the cluster runs.
+    /// Options for the cluster.
     pub options: Options,
-    /// Where small values lie.
+    /// Whether small values are stored inline.
     pub inline: Inline,
-    /// Changes to be acknowledged before the kill: from a third of it to the whole, different in every round.
+    /// Maximum number of acknowledged changes before a kill. Each round uses between a third of this number and all of
+    /// it.
     pub changes: u64,
-    /// Makes the load another one.
+    /// Seed for the load.
     pub seed: u64,
-    /// Whether the power fails: then disks forget what was not synced.
+    /// Whether to also simulate a power loss, in which the disks lose unsynced data.
     pub power: bool,
 }
 
 impl KillRounds {
-    /// Runs them, telling each on stderr.
+    /// Runs all rounds, and prints a summary of each to stderr.
     ///
     /// # Panics
-    /// At the first thing that is not as it must be.
+    /// At the first failed check.
     pub fn run(&self) {
         let mut cluster = Cluster::start(self.options.clone());
         let policy = match self.inline {
@@ -57,7 +58,8 @@ impl KillRounds {
             let seed = self.seed + u64::from(round);
             let load = Load::start(&cluster, "load", seed, false);
             load.progress(self.changes / 3 + seed.wrapping_mul(0x9e37_79b9) % (self.changes * 2 / 3));
-            // In the middle of a commit, not at its end: requests of 16 threads are under way at any moment.
+            // Kill at a varying point within a commit rather than at its end. With 16 threads, requests are always in
+            // flight.
             std::thread::sleep(Duration::from_millis(seed.wrapping_mul(37) % 50));
             disks.iter().for_each(|disks| disks::cut(disks));
             cluster.kill_all();

@@ -1,4 +1,5 @@
-//! The long form of the test of the same name: `cargo run -p ozone-integration-tests --bin datanode-faults -- --time 900`.
+//! Runs the datanode fault test for a configurable time: `cargo run -p ozone-integration-tests --bin datanode-faults --
+//! --time 900`.
 
 use std::time::Duration;
 
@@ -7,22 +8,22 @@ use ozone_integration_tests::DatanodeFaults;
 
 #[derive(Parser)]
 struct Args {
-    /// Seconds of load and faults.
+    /// Run the load and inject faults for this many seconds.
     #[arg(long, default_value_t = 60)]
     time: u64,
-    /// Chooses faults and load.
+    /// Use this seed for the faults and the load.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// How keys are kept: THREE, or an erasure code such as rs-3-2-1024k.
+    /// Store keys with this replication: THREE, or an erasure code such as rs-3-2-1024k.
     #[arg(long, default_value = "THREE")]
     replication: String,
-    /// At least as many as that needs.
+    /// Start this many datanodes, at least as many as the replication needs.
     #[arg(long, default_value_t = 5)]
     datanodes: u32,
-    /// MiB of a container.
+    /// Set the container size, in MiB.
     #[arg(long, default_value_t = 64)]
     container_mib: u32,
-    /// Each datanode has two small disks, which fail as well. Needs root.
+    /// Give each datanode two small disks and inject disk faults too. Requires root.
     #[arg(long)]
     disks: bool,
 }
@@ -30,5 +31,5 @@ struct Args {
 fn main() {
     let Args { time, seed, replication, datanodes, container_mib, disks } = Args::parse();
     DatanodeFaults { time: Duration::from_secs(time), seed, replication, datanodes, container_mib, disks }.run();
-    println!("all is there");
+    println!("no data was lost");
 }

@@ -1,7 +1,9 @@
-//! The long form of the judged test: `cargo run -p ozone-integration-tests --bin judged-faults -- --time 600`.
+//! Runs the linearizability test for a configurable time: `cargo run -p ozone-integration-tests --bin judged-faults --
+//! --time 600`.
 //!
-//! Starts a cluster of the built program (`$OZONE_PROGRAM`, or the debug build) with three members of OM and SCM, lets clients collide on few keys with conditional
-//! writes, kills and stops members, and has an independent judge say whether what the clients were told is linearizable. Needs Go.
+//! Starts three OMs and three SCMs from the built binary (`$OZONE_PROGRAM`, or the debug build). Clients contend for a
+//! few keys with conditional writes while members are killed and paused. An independent checker then decides whether
+//! the clients' history is linearizable. Requires Go.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,19 +13,19 @@ use ozone_integration_tests::{JudgedFaults, judge};
 
 #[derive(Parser)]
 struct Args {
-    /// Seconds of load and faults.
+    /// Run the load and inject faults for this many seconds.
     #[arg(long, default_value_t = 60)]
     time: u64,
-    /// Seconds from one fault to the next.
+    /// Wait this many seconds between faults.
     #[arg(long, default_value_t = 3)]
     every: u64,
-    /// Chooses the faults.
+    /// Use this seed for the faults.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// How often, each time with the next seed and a new cluster.
+    /// Run this many rounds, each with the next seed and a new cluster.
     #[arg(long, default_value_t = 1)]
     rounds: u64,
-    /// Only judges this history, which an earlier run kept.
+    /// Check this history from an earlier run instead of starting a cluster.
     #[arg(long)]
     history: Option<PathBuf>,
 }
@@ -31,7 +33,7 @@ struct Args {
 fn main() {
     let args = Args::parse();
     if let Some(history) = args.history {
-        let history = std::path::absolute(history).expect("a path");
+        let history = std::path::absolute(history).expect("failed to resolve the history path");
         return println!("{}", judge(&history));
     }
     let (time, every) = (Duration::from_secs(args.time), Duration::from_secs(args.every));

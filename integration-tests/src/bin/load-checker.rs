@@ -1,29 +1,31 @@
-//! The long form of the kill test: `cargo run -p ozone-integration-tests --bin load-checker -- --rounds 20`.
+//! Runs the crash test for a configurable number of rounds: `cargo run -p ozone-integration-tests --bin load-checker --
+//! --rounds 20`.
 //!
-//! Starts a cluster of the built program (`$OZONE_PROGRAM`, or the debug build), loads it with 16 threads of boto3, kills every
-//! process with SIGKILL in the middle, starts it again and compares everything; so many rounds, with small values on datanodes and in the key-space manager.
+//! Starts a cluster from the built binary (`$OZONE_PROGRAM`, or the debug build). Each round runs 16 boto3 threads,
+//! kills every process with SIGKILL during the load, restarts the cluster and verifies all data. By default the test
+//! runs twice: with small values on datanodes, and with small values inline in the OM.
 
 use clap::Parser;
 use ozone_integration_tests::{Inline, KillRounds, Options};
 
 #[derive(Parser)]
 struct Args {
-    /// Rounds of load, kill, start and comparison.
+    /// Run this many rounds of load, kill, restart and verification.
     #[arg(long, default_value_t = 20)]
     rounds: u32,
-    /// Where small values lie; both, one after the other, without it.
+    /// Choose whether small values are stored inline. By default, test both modes in turn.
     #[arg(long)]
     inline: Option<Inline>,
-    /// Each role in a process of its own.
+    /// Run each role in its own process.
     #[arg(long)]
     processes: bool,
-    /// Changes to be acknowledged before each kill, at most.
+    /// Wait for at most this many acknowledged changes before each kill.
     #[arg(long, default_value_t = 3000)]
     changes: u64,
-    /// Makes the load another one.
+    /// Use this seed for the load.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// The power fails for all disks, too; needs root.
+    /// Also simulate a power loss on all disks. Requires root.
     #[arg(long)]
     power: bool,
 }
@@ -36,5 +38,5 @@ fn main() {
         let Args { rounds, changes, seed, power, .. } = args;
         KillRounds { rounds, options, inline, changes, seed, power }.run();
     }
-    println!("nothing acknowledged was lost");
+    println!("no acknowledged change was lost");
 }

@@ -1,4 +1,4 @@
-//! Lists of rights in force, with users of S3 and of the shell.
+//! Tests native ACL enforcement through S3, WebHDFS and the shell.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -6,7 +6,7 @@ use std::process::{Command, Output};
 
 use ozone_integration_tests::{Cluster, Options, aws, run};
 
-/// An AWS CLI with a user's own keys.
+/// Returns an AWS CLI command that uses the credentials of `user`.
 fn aws_as(cluster: &Cluster, user: &str, arguments: &[&str]) -> Command {
     let secret = run(&mut cluster.ozone(&["s3", "getsecret", "-u", user, "--json"]));
     let secret: serde_json::Value = serde_json::from_str(&secret).unwrap();
@@ -22,7 +22,7 @@ fn denied(Output { status, stderr, .. }: Output) {
     assert!(!status.success() && told, "{status}: {stderr}");
 }
 
-/// What WebHDFS answers about `/VOLUME/BUCKET/PATH`.
+/// Sends a WebHDFS GET for `/VOLUME/BUCKET/PATH` and returns the raw response.
 fn webhdfs(cluster: &Cluster, path: &str, query: &str) -> String {
     let address = cluster.variable("OZONE_WEBHDFS_ENDPOINT").trim_start_matches("http://");
     let mut stream = TcpStream::connect(address).unwrap();
@@ -58,7 +58,7 @@ fn what_is_not_given_is_denied_on_every_way_in() {
     denied(shell("sh volume create /mine --as bob").output().unwrap());
     ok("sh key cat /s3v/private/in/one");
 
-    // What alice gives holds at once; keys made from now on have what the bucket passes on.
+    // Permissions that alice grants apply immediately. Keys created afterward inherit the bucket's default ACL.
     ok("sh bucket addacl /s3v/private -a group:dev:rl,user:carol:r[DEFAULT] --as alice");
     run(&mut s3("carol", "s3 ls s3://private"));
     denied(s3("carol", "s3 cp s3://private/in/one -").output().unwrap());
@@ -69,7 +69,7 @@ fn what_is_not_given_is_denied_on_every_way_in() {
         assert!(has_access(&cluster, "carol", "r-x", path), "{path}");
         assert!(!has_access(&cluster, "carol", "-w-", path), "{path}");
     }
-    // A listing goes on behind what its caller may not look at.
+    // A listing continues past entries that the caller may not read.
     ok("sh bucket create /s3v/tree --layout fso");
     for key in ["a", "b/below", "c"] {
         ok(&format!("sh key put /s3v/tree/{key} Cargo.toml"));
@@ -79,8 +79,8 @@ fn what_is_not_given_is_denied_on_every_way_in() {
         let page = webhdfs(&cluster, "/s3v/tree", &format!("op=LISTSTATUS_BATCH&startAfter={after}&user.name=carol"));
         assert_eq!(page.matches("pathSuffix").count(), left, "{page}");
     }
-    assert!(!has_access(&cluster, "alice", "-w-", ""), "only admins make volumes");
-    // To want a directory that is there takes no right to make it.
+    assert!(!has_access(&cluster, "alice", "-w-", ""), "only admins may create volumes");
+    // `mkdir -p` of an existing directory does not require permission to create it.
     ok("fs -mkdir -p /closed/data");
     ok("sh volume addacl /closed -a user:carol:r");
     ok("sh bucket addacl /closed/data -a user:carol:rw");
@@ -90,7 +90,7 @@ fn what_is_not_given_is_denied_on_every_way_in() {
     ok("sh key setacl /s3v/private/in/two -a user:dave:r --as alice");
     denied(s3("carol", "s3 cp s3://private/in/two -").output().unwrap());
 
-    // Of many keys those are deleted that may be.
+    // A bulk delete removes only the keys that the caller may delete.
     ok("sh bucket addacl /s3v/private -a user:bob:rwl");
     run(&mut s3("bob", "s3 cp Cargo.toml s3://private/bobs"));
     denied(s3("bob", "s3 rm s3://private/in/one").output().unwrap());
@@ -100,7 +100,7 @@ fn what_is_not_given_is_denied_on_every_way_in() {
     let left = ok("sh key list /s3v/private");
     assert!(left.contains("in/one") && !left.contains("bobs"), "{left}");
 
-    // A prefix guards what is below it.
+    // A prefix ACL protects the keys under the prefix.
     ok("sh prefix setacl /s3v/private/closed/ -a user:dave:rw");
     denied(s3("bob", "s3 cp Cargo.toml s3://private/closed/x").output().unwrap());
     run(&mut s3("bob", "s3 cp Cargo.toml s3://private/open/x"));

@@ -1,11 +1,12 @@
-//! AWS CLI as a user runs it: large files, many files, lists, removal, a presigned link.
+//! Tests typical AWS CLI usage: large files, many files, listings, deletes and a presigned URL.
 
 use std::fs;
 use std::path::Path;
 
 use ozone_integration_tests::{Cluster, aws, run, sha256, shell};
 
-/// Bytes of the large file and number of the small ones; the long form is what the issue of the project asks for.
+/// Returns the size of the large file in bytes and the number of small files. `OZONE_TEST_LONG` selects the full-scale
+/// sizes.
 fn sizes() -> (u64, usize) {
     match std::env::var_os("OZONE_TEST_LONG") {
         Some(_) => (1 << 30, 5000),
@@ -20,43 +21,43 @@ fn a_users_day() {
     let folder = cluster.scratch();
     run(&mut aws(&cluster, ["s3", "mb", "s3://day"]));
 
-    // A large file goes up in parts and comes down the same.
+    // A large file is uploaded in parts and downloaded unchanged.
     let (up, down) = (folder.join("up"), folder.join("down"));
     run(&mut shell(&cluster, &format!("head -c {large} /dev/urandom > '{}'", up.display())));
     run(&mut aws(&cluster, ["s3", "cp", "--no-progress", path(&up), "s3://day/large file"]));
     run(&mut aws(&cluster, ["s3", "cp", "--no-progress", "s3://day/large file", path(&down)]));
     assert_eq!(sha256(&up), sha256(&down));
     let head = run(&mut aws(&cluster, ["s3api", "head-object", "--bucket", "day", "--key", "large file"]));
-    let head: serde_json::Value = serde_json::from_str(&head).expect("JSON");
+    let head: serde_json::Value = serde_json::from_str(&head).expect("expected valid JSON");
     assert_eq!(head["ContentLength"], large);
-    assert!(head["ETag"].as_str().is_some_and(|etag| etag.contains('-')), "made of parts: {head}");
+    assert!(head["ETag"].as_str().is_some_and(|etag| etag.contains('-')), "expected a multipart ETag: {head}");
 
-    // A tree of small files goes up once, and comes down the same.
+    // A tree of small files is uploaded only once and downloaded unchanged.
     let tree = folder.join("tree");
     for n in 0..files {
         let place = tree.join(format!("crate {}/src/nested", n % 40));
-        fs::DirBuilder::new().recursive(true).create(&place).expect("a folder");
+        fs::DirBuilder::new().recursive(true).create(&place).expect("failed to create a directory");
         let text = format!("// file {n}\n").repeat(n % 97);
         std::io::Write::write_all(
-            &mut fs::File::create(place.join(format!("f{n}.rs"))).expect("a file"),
+            &mut fs::File::create(place.join(format!("f{n}.rs"))).expect("failed to create a file"),
             text.as_bytes(),
         )
-        .expect("written");
+        .expect("failed to write the file");
     }
     run(&mut aws(&cluster, ["s3", "sync", "--only-show-errors", path(&tree), "s3://day/tree/"]));
     let again = run(&mut aws(&cluster, ["s3", "sync", path(&tree), "s3://day/tree/"]));
-    assert_eq!(again, "", "nothing is left to copy");
+    assert_eq!(again, "", "the second sync must copy nothing");
     let back = folder.join("back");
     run(&mut aws(&cluster, ["s3", "sync", "--only-show-errors", "s3://day/tree/", path(&back)]));
     run(&mut shell(&cluster, &format!("diff -r '{}' '{}'", tree.display(), back.display())));
 
-    // Lists count them.
+    // Listings include all files.
     let list = run(&mut aws(&cluster, ["s3", "ls", "--recursive", "--summarize", "s3://day/tree/"]));
     assert!(list.contains(&format!("Total Objects: {files}\n")), "{list}");
     let top = run(&mut aws(&cluster, ["s3", "ls", "s3://day/"]));
     assert!(top.contains("PRE tree/") && top.contains("large file"), "{top}");
 
-    // A link that needs no key, until it is changed.
+    // A presigned URL works without credentials, unless it is modified.
     let link = run(&mut aws(&cluster, ["s3", "presign", "s3://day/large file", "--expires-in", "60"]));
     let link = link.trim();
     run(&mut shell(&cluster, &format!("curl -sf -o '{}' '{link}'", down.display())));
@@ -67,12 +68,15 @@ fn a_users_day() {
 
     run(&mut aws(&cluster, ["s3", "rm", "--recursive", "--only-show-errors", "s3://day/tree/"]));
     assert_eq!(run(&mut shell(&cluster, &format!("{} || true", list_command(&cluster)))), "");
-    assert!(!aws(&cluster, ["s3", "rb", "s3://day"]).output().expect("aws runs").status.success(), "it is not empty");
+    assert!(
+        !aws(&cluster, ["s3", "rb", "s3://day"]).output().expect("failed to run aws").status.success(),
+        "deleting a non-empty bucket must fail"
+    );
     run(&mut aws(&cluster, ["s3", "rb", "--force", "s3://day"]));
     assert_eq!(run(&mut aws(&cluster, ["s3", "ls"])), "");
 }
 
-/// `aws s3 ls` of nothing fails, as it does against S3.
+/// Returns a shell line that lists the tree. As against AWS, `aws s3 ls` fails if the result is empty.
 fn list_command(cluster: &Cluster) -> String {
     let command = aws(cluster, ["s3", "ls", "s3://day/tree/"]);
     let words = std::iter::once(command.get_program()).chain(command.get_args());
@@ -80,5 +84,5 @@ fn list_command(cluster: &Cluster) -> String {
 }
 
 fn path(path: &Path) -> &str {
-    path.to_str().expect("a temporary folder's name is text")
+    path.to_str().expect("the temporary path should be valid UTF-8")
 }

@@ -1,4 +1,4 @@
-//! boto3: what applications rely on, script by script (integration-tests/clients).
+//! Runs the boto3 scripts in `integration-tests/clients`, which test the S3 behavior that applications rely on.
 
 use ozone_integration_tests::{Cluster, Options, python, run};
 
@@ -30,7 +30,7 @@ fn the_same_over_tls() {
     let cluster = Cluster::start(Options { tls: true, ..Options::default() });
     let mut basics = python(&cluster, "s3_basics.py");
     basics.env("OZONE_S3_ENDPOINT", cluster.variable("OZONE_S3_TLS_ENDPOINT"));
-    // Of what is not boto3: the presigned link is opened by Python itself.
+    // The script opens the presigned URL with Python's own HTTP client, which does not use boto3's CA bundle.
     basics.env("SSL_CERT_FILE", cluster.variable("AWS_CA_BUNDLE"));
     run(&mut basics);
 }

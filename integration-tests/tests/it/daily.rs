@@ -1,4 +1,5 @@
-//! Clients of which every release has to do: each has its day (integration-tests/clients/daily). scripts/s3-clients.sh has many more of them.
+//! Runs a typical workload (`integration-tests/clients/daily`) for each client that every release must support.
+//! `scripts/s3-clients.sh` covers many more clients.
 
 use std::thread;
 

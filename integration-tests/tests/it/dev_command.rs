@@ -1,4 +1,4 @@
-//! `ozone dev`: starts, refusals, status, stop.
+//! Tests `ozone dev`: start, startup errors, status and stop.
 
 use std::fs;
 use std::net::TcpListener;
@@ -10,13 +10,18 @@ use std::time::{Duration, Instant};
 use ozone_integration_tests::{Cluster, Options, aws, cpu_time, program, ready_to_serve, run, status_kib, within};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Every path below a folder, with what a change would change.
+/// Returns every path under a directory with its size and modification time, to detect changes.
 fn snapshot(folder: &Path) -> Vec<String> {
     let mut paths = Vec::new();
-    for entry in fs::read_dir(folder).expect("a folder") {
-        let path = entry.expect("an entry").path();
-        let metadata = fs::symlink_metadata(&path).expect("it is there");
-        paths.push(format!("{} {} {:?}", path.display(), metadata.len(), metadata.modified().expect("a time")));
+    for entry in fs::read_dir(folder).expect("failed to list the directory") {
+        let path = entry.expect("failed to read a directory entry").path();
+        let metadata = fs::symlink_metadata(&path).expect("failed to stat the entry");
+        paths.push(format!(
+            "{} {} {:?}",
+            path.display(),
+            metadata.len(),
+            metadata.modified().expect("failed to read the mtime")
+        ));
         if metadata.is_dir() {
             paths.extend(snapshot(&path));
         }
@@ -25,12 +30,12 @@ fn snapshot(folder: &Path) -> Vec<String> {
     paths
 }
 
-/// Runs what must be refused: one line on stderr, nothing on stdout.
+/// Runs a command that must fail with one line on stderr and nothing on stdout. Returns that line.
 fn refused(command: &mut Command) -> String {
-    let output = command.output().expect("the program runs");
+    let output = command.output().expect("failed to run ozone");
     let line = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(1), "{line}");
-    assert_eq!(line.matches('\n').count(), 1, "one line: {line}");
+    assert_eq!(line.matches('\n').count(), 1, "expected one line: {line}");
     assert!(output.stdout.is_empty() && line.starts_with("ozone: "), "{line}");
     line
 }
@@ -45,16 +50,17 @@ fn dev(arguments: &[&str], data: &Path) -> Command {
 fn a_cluster_serves_is_stopped_and_starts_as_it_was() {
     for options in [Options::default(), Options::processes()] {
         let mut cluster = Cluster::start(options.clone());
-        let mode = fs::metadata(cluster.data().join("cluster.env")).expect("cluster.env").permissions().mode();
+        let mode =
+            fs::metadata(cluster.data().join("cluster.env")).expect("failed to stat cluster.env").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        assert_eq!(cluster.variable("OZONE_DATA"), cluster.data().to_str().expect("text"));
+        assert_eq!(cluster.variable("OZONE_DATA"), cluster.data().to_str().expect("the path should be valid UTF-8"));
         let roles: Vec<String> = cluster.pids().into_iter().map(|(role, _)| role).collect();
         let expected: &[&str] =
             if options.processes { &["scm", "om", "dn1", "dn2", "dn3", "s3g", "httpfs"] } else { &["all"] };
         assert_eq!(roles, expected);
         ready_to_serve(&cluster);
 
-        // A second start says who is in the way, and changes nothing that the first one's roles do not.
+        // A second start fails, names the running process, and does not disturb the running cluster.
         let line = refused(&mut cluster.start_command());
         let pid = cluster.pids()[0].1.to_string();
         assert!(line.contains("its cluster runs already") && line.contains(&pid), "{line}");
@@ -63,14 +69,14 @@ fn a_cluster_serves_is_stopped_and_starts_as_it_was() {
         let before = cluster.environment().clone();
         let told = run(&mut cluster.dev("stop"));
         assert!(told.starts_with("stopped ") && told.contains(&pid), "{told}");
-        let status = cluster.dev("status").output().expect("the program runs");
+        let status = cluster.dev("status").output().expect("failed to run ozone");
         assert_eq!(status.status.code(), Some(3));
         assert!(String::from_utf8_lossy(&status.stdout).contains("it does not run"));
-        assert!(run(&mut cluster.dev("stop")).contains("no cluster runs"), "stopping twice is no fault");
+        assert!(run(&mut cluster.dev("stop")).contains("no cluster runs"), "a second stop must succeed");
 
         cluster.start_again();
         for name in ["OZONE_S3_ENDPOINT", "OZONE_OM_ADDRESS", "OZONE_SCM_ADDRESS", "AWS_SECRET_ACCESS_KEY"] {
-            assert_eq!(cluster.variable(name), before[name], "{name} stays");
+            assert_eq!(cluster.variable(name), before[name], "{name} must not change");
         }
         assert!(run(&mut aws(&cluster, ["s3", "ls"])).contains("kept"));
         run(&mut cluster.dev("stop"));
@@ -96,11 +102,11 @@ fn a_cluster_restarts_with_old_setting_names_in_its_saved_file() {
 
 #[test]
 fn a_start_that_cannot_be_touches_nothing() {
-    let top = tempfile::tempdir().expect("a temporary folder");
+    let top = tempfile::tempdir().expect("failed to create a temporary directory");
     let data = top.path().join("ozone");
 
-    let squatter = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let port = squatter.local_addr().expect("an address").port().to_string();
+    let squatter = TcpListener::bind("127.0.0.1:0").expect("failed to bind a port");
+    let port = squatter.local_addr().expect("failed to get the local address").port().to_string();
     let line = refused(&mut dev(&["--s3-port", &port], &data));
     assert!(line.contains(&format!("port {port}")) && line.contains("--s3-port"), "{line}");
     assert!(!data.exists());
@@ -108,8 +114,8 @@ fn a_start_that_cannot_be_touches_nothing() {
     let line = refused(&mut dev(&["--s3-port", "0", "--set", "om.grant_tt=1s"], &data));
     assert!(line.contains("did you mean `grant_ttl`?") && !data.exists(), "{line}");
 
-    fs::DirBuilder::new().create(&data).expect("a folder");
-    fs::File::create(data.join("thesis.tex")).expect("a file");
+    fs::DirBuilder::new().create(&data).expect("failed to create a directory");
+    fs::File::create(data.join("thesis.tex")).expect("failed to create a file");
     let before = snapshot(top.path());
     let line = refused(&mut dev(&["--s3-port", "0"], &data));
     assert!(line.contains("holds no cluster of ours"), "{line}");
@@ -120,11 +126,10 @@ fn a_start_that_cannot_be_touches_nothing() {
     assert_eq!(snapshot(top.path()), before);
 }
 
-/// A file system of 64 MiB, in a mount namespace of its own: no privilege is needed where user namespaces may be made, and
-/// root has it anyway.
+/// Mounts a 64 MiB filesystem in a private mount namespace. This requires either root or unprivileged user namespaces.
 #[test]
 fn a_full_disk_is_told_and_untouched() {
-    let top = tempfile::tempdir().expect("a temporary folder");
+    let top = tempfile::tempdir().expect("failed to create a temporary directory");
     let script = "mount -t tmpfs -o size=64m ozone-test \"$1\" && \"$2\" dev --s3-port 0 --data \"$1/data\"; \
                   status=$?; ls -A \"$1\"; exit $status";
     let mut command = Command::new("unshare");
@@ -133,33 +138,34 @@ fn a_full_disk_is_told_and_untouched() {
     assert!(line.contains("no disk space") && line.contains("64.0 MiB free"), "{line}");
 }
 
-/// In the foreground until a signal: it ends with success, and nothing of it is left.
+/// A cluster in the foreground runs until it receives a signal. It then exits successfully and leaves no process
+/// behind.
 #[test]
 fn signals_end_it_in_order() {
     for (mode, signal) in [("", Signal::INT), ("--processes", Signal::TERM)] {
-        let top = tempfile::tempdir().expect("a temporary folder");
+        let top = tempfile::tempdir().expect("failed to create a temporary directory");
         let data = top.path().join("ozone");
         let mut command = dev(&["--s3-port", "0", "--datanodes", "1"], &data);
         if !mode.is_empty() {
             command.arg(mode);
         }
-        let mut child = command.stdout(Stdio::null()).spawn().expect("the program runs");
-        within(Duration::from_secs(60), "it serves", || {
-            assert!(child.try_wait().expect("a child").is_none(), "it ended by itself");
-            data.join("cluster.env").exists().then_some(()) // the last thing that a start does
+        let mut child = command.stdout(Stdio::null()).spawn().expect("failed to run ozone");
+        within(Duration::from_secs(60), "the cluster is ready", || {
+            assert!(child.try_wait().expect("failed to poll the child").is_none(), "the cluster exited early");
+            data.join("cluster.env").exists().then_some(()) // Writing this file is the last step of startup.
         });
-        assert!(dev(&["status"], &data).output().expect("the program runs").status.success());
+        assert!(dev(&["status"], &data).output().expect("failed to run ozone").status.success());
         signal_to(&child, signal);
-        assert!(child.wait().expect("a child").success());
-        assert_eq!(dev(&["status"], &data).output().expect("the program runs").status.code(), Some(3));
+        assert!(child.wait().expect("failed to wait for the child").success());
+        assert_eq!(dev(&["status"], &data).output().expect("failed to run ozone").status.code(), Some(3));
     }
 }
 
 fn signal_to(child: &Child, signal: Signal) {
-    kill_process(Pid::from_child(child), signal).expect("it runs");
+    kill_process(Pid::from_child(child), signal).expect("failed to send the signal");
 }
 
-/// A start is quick, and an idle cluster costs next to nothing. Bounds are those of an unoptimised build on a busy machine; docs/benchmarks.md has the figures.
+/// The bounds allow for an unoptimized build on a busy machine. See docs/benchmarks.md for measured values.
 #[test]
 fn a_start_is_quick_and_idling_is_cheap() {
     let begun = Instant::now();
@@ -174,11 +180,11 @@ fn a_start_is_quick_and_idling_is_cheap() {
     let (span, before) = (Duration::from_secs(3), cpu_time(pid));
     std::thread::sleep(span);
     let spent = cpu_time(pid) - before;
-    eprintln!("CPU of {span:?} idle: {spent:?}");
+    eprintln!("CPU time during {span:?} of idling: {spent:?}");
     assert!(spent < span / 5, "{spent:?} of {span:?}");
 }
 
-/// Paths below `folder` that the group or other users may access.
+/// Returns the paths under `directory` that the group or other users may access.
 fn exposed(folder: &Path) -> String {
     run(Command::new("find").arg(folder).args(["-perm", "/077", "-not", "-type", "l"]))
 }
@@ -187,9 +193,9 @@ fn exposed(folder: &Path) -> String {
 fn a_secured_cluster_starts_whole_keeps_its_files_private_and_obeys_its_admins() {
     let set = vec!["security.enabled=true".into()];
     let mut cluster = Cluster::start(Options { oms: 3, scms: 3, set, ..Options::processes() });
-    // No waiting: every member has joined when the start returns.
+    // Do not wait here: every member must have joined by the time the start command returns.
     for member in ["om2/OM", "om3/OM", "scm2/SCM", "scm3/SCM"] {
-        let identity = fs::read_to_string(cluster.data().join(member)).expect("the member has an identity");
+        let identity = fs::read_to_string(cluster.data().join(member)).expect("failed to read the identity file");
         assert!(!identity.contains("joining"), "{member}: {identity}");
     }
     let secret = cluster.data().join("cluster.secret");
@@ -201,12 +207,12 @@ fn a_secured_cluster_starts_whole_keeps_its_files_private_and_obeys_its_admins()
     assert_eq!(run(&mut ozone(&cluster, "admin datanode list --json")).matches("\"HEALTHY\"").count(), 3);
     for change in ["replicationmanager stop", "replicationmanager start", "safemode exit", "scm finalizeupgrade"] {
         run(&mut ozone(&cluster, &format!("admin {change}")));
-        let output = ozone(&cluster, &format!("admin {change} --as mallory")).output().expect("the program runs");
+        let output = ozone(&cluster, &format!("admin {change} --as mallory")).output().expect("failed to run ozone");
         let refusal = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && refusal.contains("user `mallory` is no admin"), "{refusal}");
     }
     let (file, text) = (cluster.scratch().join("object"), "private ".repeat(300_000));
-    fs::write(&file, &text).expect("the folder is ours");
+    fs::write(&file, &text).expect("failed to write the file");
     for line in ["sh volume create /vol1", "sh bucket create /vol1/bucket1"] {
         run(&mut ozone(&cluster, line));
     }
@@ -214,9 +220,9 @@ fn a_secured_cluster_starts_whole_keeps_its_files_private_and_obeys_its_admins()
     run(&mut cluster.dev("stop"));
     assert_eq!(exposed(&cluster.data()), "");
 
-    // As an earlier release left them.
+    // Simulate the looser permissions that an earlier release set.
     run(Command::new("chmod").args(["-R", "go+rX"]).arg(cluster.data()));
-    fs::set_permissions(&secret, fs::Permissions::from_mode(0o400)).expect("it is ours");
+    fs::set_permissions(&secret, fs::Permissions::from_mode(0o400)).expect("failed to set permissions");
     cluster.start_again();
     assert_eq!(exposed(&cluster.data()), "");
     assert!(run(&mut ozone(&cluster, "sh key cat /vol1/bucket1/key")) == text);

@@ -1,4 +1,4 @@
-//! What is encrypted lies on no disk as it was sent.
+//! Tests that the plaintext of encrypted objects never reaches a disk.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -6,10 +6,11 @@ use ozone_integration_tests::{Cluster, Options, python, run, shell};
 
 #[test]
 fn disks_hold_nothing_of_encrypted_objects() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let folder = tempfile::tempdir().expect("failed to create a temporary directory");
     let keys = folder.path().join("keys");
-    std::fs::write(&keys, "payroll 1 MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=\n").expect("written");
-    std::fs::set_permissions(&keys, std::fs::Permissions::from_mode(0o600)).expect("its owner's");
+    std::fs::write(&keys, "payroll 1 MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=\n")
+        .expect("failed to write the file");
+    std::fs::set_permissions(&keys, std::fs::Permissions::from_mode(0o600)).expect("failed to set permissions");
     let set = vec![format!("s3.kms=file:{}", keys.display()), "telemetry.log_filter=info,ozone=debug".into()];
     let cluster = Cluster::start(Options { set, ..Options::default() });
     cluster.check_logs_keep_secrets(&run(&mut python(&cluster, "s3_encryption.py")));
@@ -19,12 +20,17 @@ fn disks_hold_nothing_of_encrypted_objects() {
         run(&mut shell(&cluster, &line))
     };
     for place in ["inline", "small", "large", "parts"] {
-        assert_ne!(files_with(&format!("open in {place}, open in")), "", "plain bytes can be found: {place}");
+        assert_ne!(
+            files_with(&format!("open in {place}, open in")),
+            "",
+            "the search must find unencrypted data: {place}"
+        );
         for kind in ["s3", "kms", "customer"] {
             assert_eq!(files_with(&format!("hidden-{kind} in {place}")), "", "{kind}, {place}");
         }
     }
-    // Others than S3 gateways say so instead of giving what nobody can read.
-    let get = cluster.ozone(&["sh", "key", "cat", "/s3v/encryption/hidden-s3/small"]).output().expect("it runs");
+    // Clients other than the S3 gateway report that the key is encrypted instead of returning ciphertext.
+    let get =
+        cluster.ozone(&["sh", "key", "cat", "/s3v/encryption/hidden-s3/small"]).output().expect("failed to run ozone");
     assert!(!get.status.success() && String::from_utf8_lossy(&get.stderr).contains("encrypted"), "{get:?}");
 }

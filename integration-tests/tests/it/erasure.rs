@@ -1,4 +1,5 @@
-//! Erasure-coded keys outlive as many datanodes as their code promises, and what those held is made anew out of the rest.
+//! Tests that erasure-coded keys survive as many datanode failures as they have parity shards, and that lost shards are
+//! reconstructed.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use ozone_integration_tests::{Cluster, DatanodeFaults, eventually};
 use crate::heal::{id, json, ok, start};
 
 const MIB: usize = 1 << 20;
-/// Near the edges of small blocks, checksum windows, cells and stripes of three and of six cells.
+/// Key lengths near the boundaries of small blocks, checksum windows, cells, and stripes of three and six cells.
 const LENGTHS: [usize; 12] = [
     1,
     MIB,
@@ -38,7 +39,7 @@ fn write(cluster: &Cluster, scheme: &str) {
             (state >> 24) as u8
         };
         let path = file(cluster, length);
-        std::fs::write(&path, (0..length).map(|_| byte()).collect::<Vec<u8>>()).expect("written");
+        std::fs::write(&path, (0..length).map(|_| byte()).collect::<Vec<u8>>()).expect("failed to write the file");
         ok(cluster, &format!("sh key put /vol-ec/coded/{length} {}", path.display()));
     }
 }
@@ -47,27 +48,28 @@ fn verify(cluster: &Cluster) {
     let target = cluster.scratch().join("read");
     for length in LENGTHS {
         ok(cluster, &format!("sh key get --force /vol-ec/coded/{length} {}", target.display()));
-        let same = std::fs::read(&target).expect("read") == std::fs::read(file(cluster, length)).expect("read");
-        assert!(same, "the key of {length} bytes is as it was written");
+        let same = std::fs::read(&target).expect("failed to read the download")
+            == std::fs::read(file(cluster, length)).expect("failed to read the source");
+        assert!(same, "the key of {length} bytes differs from its source");
     }
 }
 
-/// Whether no container misses anything, or counts on who is `gone`.
+/// Returns `Some` if all containers are fully replicated and none depends on a datanode in `dead`.
 fn is_whole(cluster: &Cluster, gone: &[String]) -> Option<()> {
     let report = json(cluster, "admin container report");
     let unwell = ["MISSING", "UNDER_REPLICATED", "OVER_REPLICATED"].iter().any(|health| report["stats"][health] != 0);
     let containers = json(cluster, "admin container list -a");
     let counts_on_gone = |container: &serde_json::Value| {
-        // What never had a block has nothing to be moved.
+        // A container that never had a block needs no repair.
         let may_have_blocks = container["state"] != "CLOSED" || container["numberOfBlocks"] != 0;
-        let mut members = container["members"].as_array().expect("members").iter();
+        let mut members = container["members"].as_array().expect("expected a members array").iter();
         may_have_blocks && members.any(|member| gone.iter().any(|gone| member == gone))
     };
-    let left = containers.as_array().expect("a list").iter().any(counts_on_gone);
+    let left = containers.as_array().expect("expected a JSON array").iter().any(counts_on_gone);
     (!unwell && !left && report["copying"] == 0).then_some(())
 }
 
-/// Two datanodes die and what they had is made anew on the rest, of which `parity` more die then.
+/// Kills two datanodes, waits until their shards are reconstructed on the others, and then kills `parity` more.
 fn check_losses(data: u32, parity: u32) {
     let mut cluster = start(data + parity + 2);
     write(&cluster, &format!("rs-{data}-{parity}-1024k"));
@@ -75,7 +77,7 @@ fn check_losses(data: u32, parity: u32) {
     let gone = ["dn1", "dn2"].map(|role| id(&cluster, role));
     ["dn1", "dn2"].iter().for_each(|role| drop(cluster.kill_role(role)));
     verify(&cluster);
-    eventually("what the dead had is on others", || is_whole(&cluster, &gone));
+    eventually("the lost shards are reconstructed", || is_whole(&cluster, &gone));
     (3..3 + parity).for_each(|n| drop(cluster.kill_role(&format!("dn{n}"))));
     verify(&cluster);
 }

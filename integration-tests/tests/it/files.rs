@@ -1,4 +1,4 @@
-//! Files that are written to while others read them, their checksums, and the trash.
+//! Tests files that are read while they are being written, file checksums, and the trash.
 
 use ozone_integration_tests::{Cluster, Options, eventually, run};
 use serde_json::Value;
@@ -29,7 +29,7 @@ fn a_killed_writer_loses_nothing_that_it_synced() {
         bytes.len() / RECORD
     };
     let synced = whole_records(0);
-    // Others wait for the soft limit, unless an admin says that the writer is gone.
+    // Another writer must wait for the lease's soft limit, unless an admin recovers the lease.
     let append = format!("{load} -n 5 --append");
     let refused = cluster.ozone(&append.split(' ').collect::<Vec<_>>()).output().unwrap();
     let told = String::from_utf8_lossy(&refused.stdout).contains("KEY_UNDER_LEASE_SOFT_LIMIT_PERIOD");
@@ -38,7 +38,7 @@ fn a_killed_writer_loses_nothing_that_it_synced() {
     assert_eq!(open(), Value::Array(Vec::new()));
     ok(&append);
     assert_eq!(whole_records(5), synced + 5);
-    assert_eq!(open(), Value::Array(Vec::new()), "a load closes its files");
+    assert_eq!(open(), Value::Array(Vec::new()), "the load generator must close its files");
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn fs_prints_checksums_and_expunges_only_the_callers_trash() {
         ok(&format!("sh key info /vol1/{kept}"));
     }
 
-    // Globs, among buckets that cannot be entered and beside a trash.
+    // Globs must work even if some buckets cannot be listed or the bucket has a trash directory.
     ok("fs -touchz /vol1/two/part-0 /vol1/two/part-1 /vol1/two/part-*");
     assert_eq!(ok("fs -cat /vol1/*/word"), "world\n");
     ok(r"fs -rm /vol1/two/part-\*");

@@ -1,4 +1,4 @@
-//! The filesystem gateway, with clients that know only HDFS.
+//! Tests the filesystem gateway with clients that support only HDFS.
 
 use ozone_integration_tests::{Cluster, Options, installed, root, run};
 

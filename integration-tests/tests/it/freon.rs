@@ -1,4 +1,4 @@
-//! Load that is written by one door and validated by the same or another.
+//! Tests the `ozone freon` load generators: data written through one protocol is validated through the same or another.
 
 use std::io::Write;
 
@@ -18,7 +18,7 @@ fn count(report: &Value, operation: &str) -> u64 {
     found.map_or(0, |entry| entry["count"].as_u64().unwrap())
 }
 
-/// The load succeeds with so many operations.
+/// Runs a load, asserts that it completes `expected` operations without errors, and returns its report.
 fn check(cluster: &Cluster, line: &str, operation: &str, expected: u64) -> Value {
     let (code, report) = freon(cluster, line);
     assert_eq!((code, &report["errors"]), (Some(0), &0.into()), "{line}: {report}");
@@ -52,7 +52,7 @@ fn what_one_load_wrote_another_validates() {
         assert_eq!((&half["files"], &half["bytes"]), (&4.into(), &(12 << 20).into()), "{report}");
         assert!(half["throughput"].as_f64().unwrap() > 0.0 && half["cost"].as_f64().unwrap() > 0.0, "{report}");
     }
-    // What is not as it was written is an error: another seed, another length, a key that was never written.
+    // The validator must report a different seed, a different length, and keys that were never written.
     for wrong in ["-s 5000 -n 300 --seed 2", "-s 5001 -n 300", "-s 5000 -n 20 -p absent"] {
         let (code, report) = freon(&cluster, &format!("ockv -b small -t 4 --errors-max 10 {wrong}"));
         assert_eq!((code, count(&report, "GET")), (Some(1), 0), "{wrong}: {report}");
@@ -84,8 +84,8 @@ fn s3_requests_of_every_kind() {
     check(&cluster, &s3("-n 500 -k 1100 -m get --validate -s 4KiB"), "GET", 500);
     check(&cluster, &s3("-n 500 -k 1100 -m head -s 4KiB"), "HEAD", 500);
     let listed = check(&cluster, &s3("-n 4 -m list -t 1"), "LIST", 4);
-    assert_eq!(listed["operations"][0]["items"], 2 * 1100, "two pages, and again: {listed}");
-    // Over S3 and through the client library alike.
+    assert_eq!(listed["operations"][0]["items"], 2 * 1100, "expected two listings of two pages each: {listed}");
+    // Keys written through S3 can also be validated through the native client.
     check(&cluster, "ockv -v s3v -b freon -n 1100 -t 8 -s 4KiB", "GET", 1100);
     let (code, mixed) = freon(&cluster, &s3("-n 400 -k 1100 -m get=4,head=3,put=2,delete=1 --validate -s 4KiB"));
     assert_eq!((code, &mixed["errors"], count(&mixed, "ALL")), (Some(0), &0.into(), 400), "{mixed}");

@@ -1,11 +1,12 @@
-//! A disk that others fill: what is there can be read and deleted, nothing new is taken, and with space again all is as before.
+//! Tests a disk that another program fills. Existing keys can be read and deleted, new writes are rejected, and writes
+//! resume once space is freed.
 
 use std::process::Command;
 
 use ozone_integration_tests::{program, run};
 
-/// `$1` is a folder, `$2` the program. On a file system of its own, in a mount namespace: no privilege is needed where user namespaces may be made, and
-/// root has it anyway.
+/// The test script. `$1` is a directory and `$2` is the `ozone` binary. The script mounts its own filesystem in a
+/// private mount namespace, which requires either root or unprivileged user namespaces.
 const SCRIPT: &str = r#"
 set -eu
 disk=$1 ozone=$2
@@ -14,7 +15,7 @@ data=$disk/data
 trap '"$ozone" dev stop --data "$data" >/dev/null || true' EXIT
 start() { "$ozone" dev --data "$data" --detach --s3-port 0 >/dev/null; . "$data/cluster.env"; }
 refused() {
-    if "$ozone" sh key put /vol1/bucket1/new "$data/ozone.toml" 2>"$disk/told"; then echo "a full disk took a key" >&2; exit 1; fi
+    if "$ozone" sh key put /vol1/bucket1/new "$data/ozone.toml" 2>"$disk/told"; then echo "a write to a full disk succeeded" >&2; exit 1; fi
     grep DISK_FULL "$disk/told" >&2
 }
 start
@@ -29,12 +30,12 @@ for round in 1 2; do
         keys=$((keys - 1))
         "$ozone" sh key delete "/vol1/bucket1/kept/$(printf %010d $keys)"
     done
-    # It starts on a full disk, too.
+    # The cluster must also restart on a full disk.
     "$ozone" dev stop --data "$data" >/dev/null
     start
 done
 rm "$disk/others"
-# Each datanode tells of its space with its next heartbeat.
+# Each datanode reports its free space in its next heartbeat.
 for try in $(seq 50); do
     if "$ozone" sh key put /vol1/bucket1/new "$data/ozone.toml"; then break; fi
     sleep 0.2
@@ -44,7 +45,7 @@ done
 
 #[test]
 fn a_full_disk_still_reads_and_deletes() {
-    let top = tempfile::tempdir().expect("a temporary folder");
+    let top = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut command = Command::new("unshare");
     command.args(["--user", "--map-root-user", "--mount", "bash", "-c", SCRIPT, "bash"]).arg(top.path()).arg(program());
     run(&mut command);

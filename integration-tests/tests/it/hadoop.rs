@@ -1,4 +1,4 @@
-//! Hadoop's own tests of what a filesystem has to do, some of them; `scripts/hadoop-contract.sh` has them all.
+//! Runs a subset of Hadoop's filesystem contract tests. `scripts/hadoop-contract.sh` can run all of them.
 
 use std::process::Command;
 

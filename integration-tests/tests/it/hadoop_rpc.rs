@@ -1,4 +1,5 @@
-//! Hadoop's RPC from a raw socket: what no real client sends gets a clear answer, and the gateway goes on.
+//! Sends Hadoop RPC and WebHDFS requests over raw sockets. Input that no real client sends must get a clear error, and
+//! the gateway must keep serving.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -17,17 +18,17 @@ fn varint(number: u64) -> Vec<u8> {
     }
 }
 
-/// Bytes with their length before them.
+/// Returns `bytes` prefixed with their length as a varint.
 fn delimited(bytes: &[u8]) -> Vec<u8> {
     [&varint(bytes.len() as u64), bytes].concat()
 }
 
-/// A field of protocol buffers.
+/// Encodes a length-delimited protobuf field.
 fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
     [vec![(number << 3) | 2], delimited(bytes)].concat()
 }
 
-/// A message: the header of call `id`, and further parts.
+/// Encodes an RPC frame: the header for call `id`, followed by `parts`.
 fn frame(id: i8, parts: &[Vec<u8>]) -> Vec<u8> {
     let zigzag = ((id << 1) ^ (id >> 7)) as u8;
     let mut body = delimited(&[vec![0x08, 2, 0x18, zigzag], field(4, &[7; 16])].concat());
@@ -47,7 +48,7 @@ fn after_context(bytes: &[u8]) -> Vec<u8> {
     [HELLO, &context(b"alice"), bytes].concat()
 }
 
-/// The request for a file that is not in place of another, in blocks of 512 bytes.
+/// Encodes a `create` request without overwrite and with a block size of 512 bytes.
 fn creation(path: &[u8]) -> Vec<u8> {
     [field(1, path), field(2, &[8, 0]), field(3, WRITER), vec![0x20, 1, 0x28, 1, 0x30, 3, 0x38, 0x80, 4]].concat()
 }
@@ -61,7 +62,7 @@ fn numbered(id: i8, method: &str, request: Vec<u8>) -> Vec<u8> {
     after_context(&frame(id, &[header, request]))
 }
 
-/// The first answer on a new connection.
+/// Sends `bytes` on a new connection and returns the first response.
 fn ask(address: &str, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
@@ -73,7 +74,7 @@ fn ask(address: &str, bytes: &[u8]) -> String {
     String::from_utf8_lossy(&answer).into_owned()
 }
 
-/// Sends the head of a request to WebHDFS.
+/// Sends the request line and headers of a WebHDFS request.
 fn begin_http(cluster: &Cluster, method: &str, target: &str, headers: &str) -> TcpStream {
     let address = cluster.variable("OZONE_WEBHDFS_ENDPOINT").trim_start_matches("http://");
     let mut stream = TcpStream::connect(address).unwrap();
@@ -82,7 +83,7 @@ fn begin_http(cluster: &Cluster, method: &str, target: &str, headers: &str) -> T
     stream
 }
 
-/// The whole answer, which has to contain `expected`.
+/// Reads the whole response, asserts that it contains `expected`, and returns it.
 fn expect_http(stream: TcpStream, expected: &str) -> String {
     let answer = std::io::read_to_string(stream).unwrap();
     assert!(answer.contains(expected), "{expected}: {answer}");
@@ -151,7 +152,7 @@ fn a_copy_gets_the_memory_of_a_stalled_upload(cluster: &Cluster) {
     const LENGTH: usize = 8 << 20;
     let headers = format!("Expect: 100-continue\r\nContent-Length: {LENGTH}\r\n");
     let mut upload = begin_http(cluster, "PUT", "/slow?op=CREATE&data=true", &headers);
-    // Once it is asked for its bytes, it has half of the memory, but only until it stalls.
+    // After `100 Continue` the upload holds half of the memory budget, but only until it stalls.
     let mut status = [0; 12];
     upload.read_exact(&mut status).unwrap();
     assert_eq!(&status, b"HTTP/1.1 100");
@@ -224,7 +225,7 @@ fn a_call_that_is_repeated_at_a_gateway_that_never_saw_it_succeeds_again() {
     cluster.kill_all();
     cluster.start_again();
     assert_eq!(outcomes(1), [true; 4]);
-    assert_eq!(outcomes(11), [false; 4], "other calls of that client");
+    assert_eq!(outcomes(11), [false; 4], "calls with new IDs must not count as retries");
 }
 
 #[test]

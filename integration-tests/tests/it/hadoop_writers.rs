@@ -1,4 +1,4 @@
-//! Hadoop's own client writes while it, its datanodes and its gateways die.
+//! Tests writes from Hadoop's Java client while the client, datanodes and gateways are killed.
 
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -9,7 +9,8 @@ use crate::heal::ok;
 
 const MIB: u64 = 1 << 20;
 
-/// `clients/hadoop/Puppet.java`. Dropping it is kill -9.
+/// A Hadoop client process (`clients/hadoop/Puppet.java`) that executes steps sent to its stdin. Dropping it kills the
+/// process with SIGKILL.
 struct Puppet {
     child: Child,
     answers: Lines<BufReader<ChildStdout>>,
@@ -32,7 +33,7 @@ impl Puppet {
     }
 
     fn answer(&mut self) -> Result<u64, String> {
-        let line = self.answers.next().expect("it lives").unwrap();
+        let line = self.answers.next().expect("the Hadoop client exited early").unwrap();
         line.parse().map_err(|_| line)
     }
 
@@ -41,17 +42,18 @@ impl Puppet {
         self.answer()
     }
 
-    /// Steps, apart by `; `; gives the answer to the last.
+    /// Runs steps separated by `; `, and returns the response to the last one.
     fn does(&mut self, steps: &str) -> u64 {
         steps.split("; ").fold(0, |_, step| self.attempt(step).unwrap_or_else(|why| panic!("{step}: {why}")))
     }
 
-    /// Waits until its log is longer than that.
+    /// Waits until the client's log file is longer than `length` bytes.
     fn logs_beyond(&mut self, length: u64) {
         while self.answer().unwrap() <= length {}
     }
 
-    /// kill -9 in the middle of its log, after one more record; gives the length that it was told to be durable.
+    /// Waits for one more record, then kills the client while it is writing its log. Returns the last length that was
+    /// acknowledged as durable.
     fn dies(mut self) -> u64 {
         let synced = self.answer().unwrap();
         self.child.kill().unwrap();
@@ -66,7 +68,7 @@ impl Puppet {
 
 impl Drop for Puppet {
     fn drop(&mut self) {
-        // It may be dead already.
+        // The process may have exited already.
         let _ = self.child.kill().and_then(|()| self.child.wait());
     }
 }
@@ -82,24 +84,24 @@ fn every_synced_byte_of_a_log_outlives_its_writer_and_a_datanode() {
         writer.logs_beyond(MIB);
         drop(datanode.map(|role| cluster.kill_role(role)));
         let seen = successor.does(&format!("verify {log}"));
-        assert!(seen > MIB, "readers see what is synced at once");
+        assert!(seen > MIB, "readers must see synced data immediately");
         writer.logs_beyond(seen + MIB);
         let synced = writer.dies();
         let recovered = successor.does(&format!("recover {log}"));
-        assert!(recovered >= synced, "{recovered} of {synced} bytes");
+        assert!(recovered >= synced, "recovered only {recovered} of {synced} synced bytes");
         assert_eq!(successor.does(&format!("append {log}; write 5; close; msync; verify {log}")), recovered + 5);
     }
-    // One that was only thought to be dead.
+    // Recover the lease of a writer that is still alive.
     let mut writer = Puppet::start(&gateways);
     writer.does("create /wal/3; write 700; hsync; write 700");
     assert_eq!(successor.does("recover /wal/3"), 700);
     writer.attempt("hsync").unwrap_err();
     assert_eq!(successor.does("verify /wal/3"), 700);
-    // One that has no block yet.
+    // Recover the lease of a writer that has no block yet.
     writer.does("create /wal/empty; write 700");
     assert_eq!(successor.does("recover /wal/empty"), 0);
     writer.has_lost_its_lease();
-    // One whose packet is damaged, with no other gateway to go to.
+    // The writer sends a corrupt packet and has no other gateway to fail over to.
     writer.does("create /wal/4; write 700; hsync; garble; write 700");
     writer.attempt("hsync").unwrap_err();
     assert_eq!(successor.does("recover /wal/4; verify /wal/4"), 700);
@@ -108,7 +110,8 @@ fn every_synced_byte_of_a_log_outlives_its_writer_and_a_datanode() {
 #[test]
 fn files_are_written_to_their_end_whichever_gateway_dies() {
     let mut cluster = Cluster::start(Options::processes());
-    // The cluster's own gateway keeps its ports from others; these have the same ones on other addresses.
+    // The cluster's own gateway keeps its ports reserved, so the extra gateways can use the same ports on other
+    // loopback addresses.
     let port: u16 = gateway(&cluster).rsplit(':').next().unwrap().parse().unwrap();
     let address = |host: u8, after: u16| format!("127.0.0.{host}:{}", port + after);
     let start = |cluster: &mut Cluster, host: u8| {
@@ -118,17 +121,17 @@ fn files_are_written_to_their_end_whichever_gateway_dies() {
         }
         command.arg("--set").arg(format!("fs.peer_gateways={:?}", [address(3, 2), address(4, 2)]));
         cluster.revive(&format!("fs{host}"), command);
-        eventually("it listens", || std::net::TcpStream::connect(address(host, 3)).ok());
+        eventually("the gateway listens", || std::net::TcpStream::connect(address(host, 3)).ok());
     };
     start(&mut cluster, 3);
     start(&mut cluster, 4);
     let gateways = [address(3, 0), address(4, 0)];
-    // The first is written through; the second stands by, and has let go of the first 32 MiB.
+    // Writes go through the first gateway. The second is the standby, and has already released the first 32 MiB.
     for dying in [3, 4] {
         let (mut logger, mut streamer) = (Puppet::start(&gateways), Puppet::start(&gateways));
         logger.does("create /log; write 1000; hsync; write 1000");
         streamer.does(&format!("create /stream; write {}", 44 * MIB));
-        // At once, before it takes the pause for a flush.
+        // Stop the gateway immediately, before it treats the pause in writes as a flush.
         cluster.pause_role(&format!("fs{dying}"));
         drop(cluster.kill_role(&format!("fs{dying}")));
         assert_eq!(streamer.does(&format!("write {}; close; verify /stream", 10 * MIB + 1)), 54 * MIB + 1);
@@ -138,7 +141,7 @@ fn files_are_written_to_their_end_whichever_gateway_dies() {
     let mut client = Puppet::start(&gateways);
     assert_eq!(client.does("create /a; write 512; hsync; garble; write 9; close; verify /a"), 521);
     assert_eq!(client.does("create /b; write 512; hsync; lose-end; close; verify /b"), 512);
-    // A lease is recovered through another gateway: in the middle of a block, and between two.
+    // Recover a lease through another gateway, once in the middle of a block and once at a block boundary.
     let mut successor = Puppet::start(&gateways[1..]);
     for length in [700, 48 * MIB] {
         client.does(&format!("create /c{length}; write {length}; hsync; write 9"));

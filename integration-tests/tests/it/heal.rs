@@ -1,4 +1,5 @@
-//! Datanodes go for good, by accident or on purpose; what they held is on others soon.
+//! Tests that replicas are repaired promptly after datanodes fail or are decommissioned. Also contains helpers shared
+//! by other test modules.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -12,7 +13,7 @@ pub fn start(datanodes: u32) -> Cluster {
     start_with(datanodes, &[])
 }
 
-/// With further settings.
+/// Starts a cluster with short failure detection and repair intervals, plus the given settings.
 pub fn start_with(datanodes: u32, settings: &[&str]) -> Cluster {
     let scm = ["heartbeat=200ms", "stale_after=1s", "dead_after=3s", "replication_interval=300ms"];
     let mut set = scm.map(|setting| format!("scm.{setting}")).to_vec();
@@ -25,12 +26,12 @@ pub fn start_with(datanodes: u32, settings: &[&str]) -> Cluster {
 
 pub fn ok(cluster: &Cluster, line: &str) -> String {
     let mut command = cluster.ozone(&line.split(' ').collect::<Vec<_>>());
-    // Some of these are gone.
+    // `freon` measures the processes in `OZONE_PIDS`, and some of them may have been killed.
     run(command.env_remove("OZONE_PIDS"))
 }
 
 pub fn json(cluster: &Cluster, line: &str) -> Value {
-    serde_json::from_str(&ok(cluster, &format!("{line} --json"))).expect("JSON")
+    serde_json::from_str(&ok(cluster, &format!("{line} --json"))).expect("expected valid JSON")
 }
 
 const LOADS: [&str; 2] = ["-b small -s 20KiB -n 300", "-b large -s 3MiB -n 8"];
@@ -43,23 +44,26 @@ fn verify(cluster: &Cluster) {
     LOADS.iter().for_each(|load| drop(ok(cluster, &format!("freon ockv {load}"))));
 }
 
-/// Whether nothing is on fewer nodes than it should be, none of which is `gone`.
+/// Returns whether every non-empty container has three member datanodes, none of which is in `dead`.
 fn is_whole(cluster: &Cluster, gone: &[String]) -> bool {
     let containers = json(cluster, "admin container list -a");
-    let all = containers.as_array().expect("a list");
+    let all = containers.as_array().expect("expected a JSON array");
     all.iter().filter(|container| container["numberOfBlocks"] != 0).all(|container| {
-        let members = container["members"].as_array().expect("members");
+        let members = container["members"].as_array().expect("expected a members array");
         let there = members.iter().filter(|member| gone.iter().all(|gone| *member != gone));
         members.len() == 3 && there.count() == 3
     })
 }
 
-/// The id of the datanode that a role is.
+/// Returns the datanode ID of a role.
 pub fn id(cluster: &Cluster, role: &str) -> String {
-    let address = cluster.roles().into_iter().find(|known| known.name == role).expect("a role").address;
+    let address = cluster.roles().into_iter().find(|known| known.name == role).expect("the role should exist").address;
     let nodes = json(cluster, "admin datanode list");
     let is = |node: &&Value| format!("{}:{}", node["hostName"].as_str().unwrap_or_default(), node["port"]) == address;
-    nodes.as_array().expect("a list").iter().find(is).expect("it registered")["id"].as_str().expect("text").to_owned()
+    nodes.as_array().expect("expected a JSON array").iter().find(is).expect("the datanode should be registered")["id"]
+        .as_str()
+        .expect("expected a string")
+        .to_owned()
 }
 
 #[test]
@@ -70,35 +74,38 @@ fn what_dead_datanodes_held_is_copied_from_the_others() {
     for role in ["dn1", "dn2"] {
         gone.push(id(&cluster, role));
         drop(cluster.kill_role(role));
-        eventually("all is on three of those left", || is_whole(&cluster, &gone).then_some(()));
+        eventually("every container is on three live datanodes", || is_whole(&cluster, &gone).then_some(()));
     }
     let report = json(&cluster, "admin container report");
     assert_eq!((&report["stats"]["MISSING"], &report["stats"]["UNDER_REPLICATED"]), (&0.into(), &0.into()), "{report}");
     verify(&cluster);
 }
 
-/// The container with the most bytes.
+/// Returns the container with the most bytes.
 fn largest(cluster: &Cluster) -> Value {
     let containers = json(cluster, "admin container list -a");
-    let all = containers.as_array().expect("a list").iter();
-    all.max_by_key(|container| container["usedBytes"].as_u64()).expect("a container").clone()
+    let all = containers.as_array().expect("expected a JSON array").iter();
+    all.max_by_key(|container| container["usedBytes"].as_u64()).expect("expected at least one container").clone()
 }
 
-/// The largest segment of a container on a datanode, of those whose names end so.
+/// Opens for writing the largest segment with the given file extension in one datanode's replica of a container.
 fn segment(cluster: &Cluster, role: &str, container: u64, end: &str) -> File {
     let folder = format!("{container:010x}");
     let is_of_it =
         |path: &PathBuf| path.extension().is_some_and(|found| found == end) && path.to_string_lossy().contains(&folder);
     let segment = files(&cluster.data().join(role)).into_iter().filter(is_of_it).max_by_key(|path| length(path));
-    File::options().write(true).open(segment.expect("it has a segment")).expect("it opens")
+    File::options()
+        .write(true)
+        .open(segment.expect("the replica should have a segment"))
+        .expect("failed to open the segment")
 }
 
-/// Bytes rot on the disk of one of three datanodes. Nobody reads them, and yet the replica is whole again soon.
+/// Corrupts one of three replicas. The replica must be repaired even though no client reads it.
 #[test]
 fn what_rots_is_found_and_replaced() {
     let cluster = start(3);
     write(&cluster);
-    let id = largest(&cluster)["containerID"].as_u64().expect("a number");
+    let id = largest(&cluster)["containerID"].as_u64().expect("expected a number");
     ok(&cluster, &format!("admin container close {id}"));
     let replicas = || {
         let info = json(&cluster, &format!("admin container info {id}"))[0].take();
@@ -110,32 +117,32 @@ fn what_rots_is_found_and_replaced() {
             replicas.iter().all(|replica| replica["state"] == "CLOSED" && replica["digest"] == replicas[0]["digest"]);
         (alike && replicas.len() == 3).then_some(())
     };
-    eventually("it is closed", is_whole);
+    eventually("the container is closed", is_whole);
 
     let segment = segment(&cluster, "dn2", id, "bulk");
-    segment.write_all_at(&[0x55; 4096], 1 << 20).expect("it is written to");
-    segment.sync_all().expect("it is on the disk");
-    eventually("it was found out", || {
+    segment.write_all_at(&[0x55; 4096], 1 << 20).expect("failed to corrupt the segment");
+    segment.sync_all().expect("failed to sync the segment");
+    eventually("the corruption is detected", || {
         let nodes = json(&cluster, "admin datanode list");
-        nodes.as_array().expect("a list").iter().any(|node| node["corruptBlocks"] != 0).then_some(())
+        nodes.as_array().expect("expected a JSON array").iter().any(|node| node["corruptBlocks"] != 0).then_some(())
     });
-    eventually("it is whole again", is_whole);
+    eventually("the replica is repaired", is_whole);
     verify(&cluster);
 }
 
-/// Two copies are lost, and the third turns out to be damaged: that costs the block that rotted, and no other.
+/// Two replicas are lost and the third is corrupt. Only the corrupt block may be lost.
 #[test]
 fn what_is_left_of_the_last_copy_is_kept() {
     let mut cluster = start(6);
     ok(&cluster, &format!("freon ockg {} --inline never", LOADS[0]));
     let largest = largest(&cluster);
-    let container = largest["containerID"].as_u64().expect("a number");
+    let container = largest["containerID"].as_u64().expect("expected a number");
     ok(&cluster, &format!("admin container close {container}"));
     let replicas = |cluster: &Cluster, state: &str| {
         let info = json(cluster, &format!("admin container info {container}"))[0].take();
         info["replicas"].as_array().into_iter().flatten().filter(|replica| replica["state"] == state).count()
     };
-    eventually("it is closed", || (replicas(&cluster, "CLOSED") == 3).then_some(()));
+    eventually("the container is closed", || (replicas(&cluster, "CLOSED") == 3).then_some(()));
     ok(&cluster, "admin replicationmanager stop");
 
     let roles: Vec<String> = (1..=6).map(|n| format!("dn{n}")).collect();
@@ -143,15 +150,15 @@ fn what_is_left_of_the_last_copy_is_kept() {
         let id = id(&cluster, role);
         largest["members"].as_array().into_iter().flatten().any(|member| *member == *id)
     });
-    let last = members.next().expect("a member").clone();
+    let last = members.next().expect("the member should exist").clone();
     let others: Vec<String> = members.cloned().collect();
     let segment = segment(&cluster, &last, container, "small");
-    segment.write_all_at(&[0x55; 10], 500_000).expect("it is written to");
-    eventually("it was found out", || (replicas(&cluster, "UNHEALTHY") == 1).then_some(()));
+    segment.write_all_at(&[0x55; 10], 500_000).expect("failed to corrupt the segment");
+    eventually("the corruption is detected", || (replicas(&cluster, "UNHEALTHY") == 1).then_some(()));
     others.iter().for_each(|role| drop(cluster.kill_role(role)));
 
     ok(&cluster, "admin replicationmanager start");
-    eventually("all that is left is on the four that are", || {
+    eventually("the intact blocks are on all four live datanodes", || {
         let stats = json(&cluster, "admin container report")["stats"].take();
         let is_kept = stats["UNHEALTHY"] == 1 && stats["MISSING"] == 0 && stats["UNDER_REPLICATED"] == 0;
         (is_kept && replicas(&cluster, "UNHEALTHY") == 4).then_some(())
@@ -159,33 +166,35 @@ fn what_is_left_of_the_last_copy_is_kept() {
     drop(cluster.kill_role(&last));
     let check = format!("freon ockv {} --json", LOADS[0]);
     let checked = cluster.ozone(&check.split(' ').collect::<Vec<_>>()).env_remove("OZONE_PIDS").output();
-    let checked = checked.expect("it runs");
-    let found: Value = serde_json::from_slice(&checked.stdout).expect("JSON");
+    let checked = checked.expect("failed to run ozone");
+    let found: Value = serde_json::from_slice(&checked.stdout).expect("expected valid JSON");
     assert_eq!(found["errors"], 1, "{found:#} {}", String::from_utf8_lossy(&checked.stderr));
 }
 
 #[test]
 fn a_former_member_is_read_from_once_all_members_are_gone() {
-    // Else the OM still remembers it as a member.
+    // Otherwise the OM's location cache would still list the former member as a member.
     let mut cluster = start_with(4, &["om.location_cache_ttl=1s"]);
     let load = "-b one -s 20KiB -n 1";
     ok(&cluster, &format!("freon ockg {load} --inline never"));
-    let container = eventually("it is reported", || Some(largest(&cluster)).filter(|it| it["numberOfBlocks"] == 1));
+    let container =
+        eventually("the block is reported", || Some(largest(&cluster)).filter(|it| it["numberOfBlocks"] == 1));
     let roles = ["dn1", "dn2", "dn3", "dn4"];
-    let former = roles.into_iter().find(|role| container["members"][0] == id(&cluster, role)).expect("a member");
+    let former =
+        roles.into_iter().find(|role| container["members"][0] == id(&cluster, role)).expect("the member should exist");
     let gone = [id(&cluster, former)];
     let command = cluster.kill_role(former);
     let info = format!("admin container info {}", container["containerID"]);
-    eventually("another took its place", || {
+    eventually("the dead member is replaced", || {
         let members = json(&cluster, &info)[0]["members"].take();
         (is_whole(&cluster, &gone) && members.as_array()?.iter().all(|member| *member != gone[0])).then_some(())
     });
 
     roles.into_iter().filter(|role| *role != former).for_each(|role| drop(cluster.kill_role(role)));
     let reported = |cluster: &Cluster| json(cluster, &info)[0]["replicas"].as_array().map(Vec::len);
-    eventually("the members are given up", || (reported(&cluster) == Some(0)).then_some(()));
+    eventually("all members are declared dead", || (reported(&cluster) == Some(0)).then_some(()));
     cluster.revive(former, command);
-    eventually("it is back", || (reported(&cluster) == Some(1)).then_some(()));
+    eventually("the former member reports its replica", || (reported(&cluster) == Some(1)).then_some(()));
     ok(&cluster, &format!("freon ockv {load}"));
 }
 
@@ -199,13 +208,16 @@ fn a_decommissioned_datanode_can_be_switched_off() {
     write(&cluster);
     let leaving = id(&cluster, "dn3");
     ok(&cluster, &format!("admin datanode decommission {leaving}"));
-    eventually("it is decommissioned", || {
+    eventually("the datanode is decommissioned", || {
         let left = json(&cluster, "admin datanode status decommission");
         (left[0]["opState"] == "DECOMMISSIONED").then_some(())
     });
     assert!(is_whole(&cluster, std::slice::from_ref(&leaving)));
     write(&cluster);
-    assert!(is_whole(&cluster, std::slice::from_ref(&leaving)), "nothing new is placed there");
+    assert!(
+        is_whole(&cluster, std::slice::from_ref(&leaving)),
+        "new containers must avoid the decommissioned datanode"
+    );
     drop(cluster.kill_role("dn3"));
     verify(&cluster);
 }

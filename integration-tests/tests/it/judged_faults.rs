@@ -1,4 +1,5 @@
-//! What clients are told while members die and stand still is linearizable, says a judge that knows nothing of the store.
+//! Tests that client histories are linearizable while managers are killed and paused, using a checker that is
+//! independent of the store.
 
 use std::time::Duration;
 

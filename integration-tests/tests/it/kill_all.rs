@@ -1,6 +1,6 @@
-//! kill -9 of every process in the middle of a mixed load of 16 threads; nothing acknowledged is lost.
+//! Kills every process with SIGKILL during a mixed load of 16 threads, and checks that no acknowledged change is lost.
 //!
-//! The long form is `cargo run -p ozone-integration-tests --bin load-checker`.
+//! For a longer run, use `cargo run -p ozone-integration-tests --bin load-checker`.
 
 use ozone_integration_tests::{Disk, Inline, KillRounds, Options};
 

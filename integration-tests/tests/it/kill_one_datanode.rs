@@ -1,4 +1,5 @@
-//! One of four datanodes dies, or lies; nobody notices but the operator.
+//! Tests a cluster of four datanodes in which a datanode dies or returns corrupt data. Clients must see no errors, but
+//! the failure must be visible to the operator.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
@@ -22,9 +23,12 @@ fn no_request_fails_when_a_datanode_dies_under_load() {
     let load = Load::start(&cluster, "load", 7, true);
     load.progress(300);
     let again = cluster.kill_role("dn2");
-    // Well past the moment at which clients gave up on it.
+    // Continue well past the point at which clients stop using the dead datanode.
     load.progress(1500);
-    assert!(!cluster.dev("status").status().expect("the program runs").success(), "status tells of the dead one");
+    assert!(
+        !cluster.dev("status").status().expect("failed to run ozone").success(),
+        "status must report the dead datanode"
+    );
     cluster.revive("dn2", again);
     ready_again(&cluster, "dn2");
     load.progress(300);
@@ -32,9 +36,9 @@ fn no_request_fails_when_a_datanode_dies_under_load() {
     eprintln!("{}", Load::verify(&cluster, "load"));
 }
 
-/// Waits until the container manager hears of the datanode again.
+/// Waits until the SCM reports the datanode as healthy again.
 fn ready_again(cluster: &Cluster, role: &str) {
-    let address = cluster.roles().into_iter().find(|known| known.name == role).expect("a role").address;
+    let address = cluster.roles().into_iter().find(|known| known.name == role).expect("the role should exist").address;
     eventually(&format!("{role} is healthy"), || {
         let nodes = nodes(cluster);
         let at = |node: &Value| Some(format!("{}:{}", node["hostName"].as_str()?, node["port"].as_u64()?));
@@ -52,12 +56,13 @@ fn nodes(cluster: &Cluster) -> Vec<Value> {
 fn a_flipped_byte_is_read_from_another_replica_and_reported() {
     let cluster = four();
     run(&mut cluster.ozone(&["sh", "bucket", "create", "/s3v/flip"]));
-    // A pattern that no other file holds, small enough to lie in one chunk. Of so many blocks in a row each replica is asked first for some.
+    // The pattern occurs in no other file and fits in one chunk. With this many consecutive blocks, each replica is the
+    // first choice for some read.
     let pattern: Vec<u8> = (0..12_000_u32).flat_map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
     let (source, target) = (cluster.scratch().join("source"), cluster.scratch().join("target"));
-    std::fs::create_dir(&source).expect("a folder");
+    std::fs::create_dir(&source).expect("failed to create a directory");
     for key in 0..KEYS {
-        std::fs::write(source.join(key.to_string()), &pattern).expect("written");
+        std::fs::write(source.join(key.to_string()), &pattern).expect("failed to write the file");
     }
     let copy = |from: &str, to: &str| run(&mut aws(&cluster, ["s3", "cp", "--quiet", "--recursive", from, to]));
     copy(&source.to_string_lossy(), "s3://flip/");
@@ -68,27 +73,27 @@ fn a_flipped_byte_is_read_from_another_replica_and_reported() {
         find(&cluster.data().join(format!("dn{n}")), &pattern[8000..8064], &mut places);
         copies.push(places);
     }
-    assert_eq!(copies.iter().map(Vec::len).sum::<usize>(), 3 * KEYS, "three replicas hold the bytes: {copies:?}");
-    // Two of four datanodes lie: of any three replicas one or two.
+    assert_eq!(copies.iter().map(Vec::len).sum::<usize>(), 3 * KEYS, "expected three replicas of each key: {copies:?}");
+    // Corrupt two of the four datanodes, which affects one or two of any three replicas.
     for (path, offset) in copies[..2].iter().flatten() {
-        let file = OpenOptions::new().read(true).write(true).open(path).expect("the segment opens");
+        let file = OpenOptions::new().read(true).write(true).open(path).expect("failed to open the segment");
         let mut byte = [0];
-        file.read_exact_at(&mut byte, *offset).expect("it is read");
-        file.write_all_at(&[byte[0] ^ 0x10], *offset).expect("it is written");
+        file.read_exact_at(&mut byte, *offset).expect("failed to read the segment");
+        file.write_all_at(&[byte[0] ^ 0x10], *offset).expect("failed to corrupt the segment");
     }
     copy("s3://flip/", &target.to_string_lossy());
     for key in 0..KEYS {
-        let found = std::fs::read(target.join(key.to_string())).expect("the object");
-        assert!(found == pattern, "the bytes are those that were written");
+        let found = std::fs::read(target.join(key.to_string())).expect("failed to read the download");
+        assert!(found == pattern, "the downloaded bytes differ from the uploaded bytes");
     }
-    within(Duration::from_secs(30), "the damage is reported", || {
+    within(Duration::from_secs(30), "the corruption is reported", || {
         let reported: u64 = nodes(&cluster).iter().filter_map(|node| node["corruptBlocks"].as_u64()).sum();
         (reported >= 1).then_some(())
     });
     ready_to_serve(&cluster);
 }
 
-/// The files and offsets that hold the bytes.
+/// Appends the file and offset of every occurrence of `bytes` under `directory` to `locations`.
 fn find(folder: &Path, bytes: &[u8], places: &mut Vec<(PathBuf, u64)>) {
     for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
         let path = entry.path();

@@ -1,4 +1,4 @@
-//! Members of the groups that keep names and containers die, are lost for good, and are replaced, under a load that notices nothing.
+//! Tests that OM and SCM members can crash, lose their data and be replaced under a load that sees no errors.
 
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -11,37 +11,41 @@ fn no_request_fails_while_leaders_die() {
     LeaderKills { time: Duration::from_secs(12), every: Duration::from_secs(3), seed: 40 }.run();
 }
 
-/// The member that answers at an address, as the others list it.
+/// Returns the OM member at `address` from the group's member list, or `None` unless exactly one member has that
+/// address.
 fn member_at(cluster: &Cluster, address: &str) -> Option<serde_json::Value> {
     let roles = Group::Om.roles(cluster, None);
     let mut there = roles["members"].as_array()?.iter().filter(|member| member["address"] == address);
     there.next().filter(|_| there.next().is_none()).cloned()
 }
 
-/// Damages the files of a member of the OM's group, and waits until it votes under a new id and the old one is out.
-fn damage(cluster: &mut Cluster, load: &Load, role: &str, damage: impl FnOnce(&Path)) {
-    let address = cluster.roles().into_iter().find(|at| at.name == role).expect("a member").address;
-    let before = member_at(cluster, &address).expect("it is a member");
+/// Kills an OM, applies `corrupt` to its directory and restarts it. Waits until it is a voter with a new ID and its old
+/// ID has been removed.
+fn damage_member(cluster: &mut Cluster, load: &Load, role: &str, corrupt: impl FnOnce(&Path)) {
+    let address = cluster.roles().into_iter().find(|at| at.name == role).expect("the member should exist").address;
+    let before = member_at(cluster, &address).expect("the role should be in the member list");
     let again = cluster.kill_role(role);
-    damage(&cluster.data().join(role));
+    corrupt(&cluster.data().join(role));
     load.progress(100);
     cluster.revive(role, again);
-    eventually("a new member votes in its place", || {
+    eventually("the member is replaced by a new voter", || {
         let now = member_at(cluster, &address)?;
         (now["id"] != before["id"] && now["role"] != "LISTENER").then_some(())
     });
 }
 
-/// A page of one key of what the load left.
+/// Lists one page, with a single key, of the load's bucket.
 fn page(cluster: &Cluster, more: &[&str]) -> serde_json::Value {
     let mut list = aws(cluster, ["s3api", "list-objects-v2", "--bucket", "load", "--no-paginate", "--max-keys", "1"]);
-    serde_json::from_str(&run(list.args(more))).expect("JSON")
+    serde_json::from_str(&run(list.args(more))).expect("expected valid JSON")
 }
 
 fn first_file(folder: &Path, prefix: &str) -> PathBuf {
-    let entries = std::fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path());
+    let entries = std::fs::read_dir(folder)
+        .expect("failed to list the directory")
+        .map(|entry| entry.expect("failed to read a directory entry").path());
     let named = |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(prefix));
-    entries.filter(named).min().expect("there is one")
+    entries.filter(named).min().expect("expected a file with this prefix")
 }
 
 #[test]
@@ -50,15 +54,20 @@ fn a_member_whose_disk_is_lost_or_rots_is_rebuilt_under_load() {
     run(&mut cluster.ozone(&["sh", "bucket", "create", "/s3v/load"]));
     let load = Load::start(&cluster, "load", 41, true);
     load.progress(300);
-    damage(&mut cluster, &load, "om2", |folder| std::fs::remove_dir_all(folder).expect("its disk is gone"));
-    damage(&mut cluster, &load, "om3", |folder| {
-        let log = std::fs::File::options().write(true).open(first_file(&folder.join("log"), "0")).expect("its log");
-        // Behind the file's header, in what was acknowledged.
-        log.write_all_at(b"rot", 200).expect("a write");
+    damage_member(&mut cluster, &load, "om2", |folder| {
+        std::fs::remove_dir_all(folder).expect("failed to wipe the directory")
     });
-    damage(&mut cluster, &load, "om3", |folder| {
+    damage_member(&mut cluster, &load, "om3", |folder| {
+        let log = std::fs::File::options()
+            .write(true)
+            .open(first_file(&folder.join("log"), "0"))
+            .expect("failed to open the log");
+        // Corrupt acknowledged entries, past the file header.
+        log.write_all_at(b"rot", 200).expect("failed to corrupt the log");
+    });
+    damage_member(&mut cluster, &load, "om3", |folder| {
         let store = std::fs::File::options().write(true).open(first_file(&folder.join("store"), "MANIFEST"));
-        store.expect("its store").set_len(10).expect("it is cut");
+        store.expect("failed to open the manifest").set_len(10).expect("failed to truncate the manifest");
     });
     load.progress(100);
     eprintln!("{}", load.end());
@@ -66,22 +75,34 @@ fn a_member_whose_disk_is_lost_or_rots_is_rebuilt_under_load() {
     let after = Group::Om.roles(&cluster, None);
     assert_eq!(after["members"].as_array().map(Vec::len), Some(3), "{after}");
     Group::Om.agree(&cluster);
-    eventually("what was set aside is gone", || (!cluster.data().join("om3/damaged").exists()).then_some(()));
+    eventually("the quarantined files are deleted", || (!cluster.data().join("om3/damaged").exists()).then_some(()));
 
     let first = page(&cluster, &[]);
-    let token = format!("--continuation-token={}", first["NextContinuationToken"].as_str().expect("more keys"));
+    let token = format!(
+        "--continuation-token={}",
+        first["NextContinuationToken"].as_str().expect("expected a continuation token")
+    );
     let second = page(&cluster, &[token.as_str()]);
     assert_ne!(first["Contents"], second["Contents"]);
 
-    // Its leader is taken out, and the others go on, also after all of them ended.
-    let members = after["members"].as_array().expect("members");
-    let leader = members.iter().find(|member| member["role"] == "LEADER").expect("a leader");
-    let left =
-        run(&mut cluster.ozone(&["admin", "om", "decommission", "--nodeid", leader["id"].as_str().expect("an id")]));
+    // Decommission the leader. The other members must continue, even after all of them restart.
+    let members = after["members"].as_array().expect("expected a members array");
+    let leader = members.iter().find(|member| member["role"] == "LEADER").expect("the group should have a leader");
+    let left = run(&mut cluster.ozone(&[
+        "admin",
+        "om",
+        "decommission",
+        "--nodeid",
+        leader["id"].as_str().expect("expected a member ID"),
+    ]));
     assert!(left.contains("LEADER") && left.lines().count() == 4, "{left}");
     cluster.kill_all();
     cluster.start_again();
     assert_eq!(Group::Om.roles(&cluster, None)["members"].as_array().map(Vec::len), Some(2));
-    assert_eq!(page(&cluster, &[token.as_str()]), second, "a token outlives its leader and its gateway");
+    assert_eq!(
+        page(&cluster, &[token.as_str()]),
+        second,
+        "a continuation token must survive a change of leader and gateway"
+    );
     eprintln!("{}", Load::verify(&cluster, "load"));
 }

@@ -1,4 +1,4 @@
-//! Members of a group start on older copies of their folders, or on empty ones after `--init`.
+//! Tests group members that start on older copies of their directories, or on empty directories after `--init`.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,21 +9,23 @@ const MEMBERS: [&str; 3] = ["om", "om2", "om3"];
 
 fn copy(from: &Path, to: &Path) {
     if to.exists() {
-        std::fs::remove_dir_all(to).expect("the old folder is removed");
+        std::fs::remove_dir_all(to).expect("failed to remove the old directory");
     }
     run(Command::new("cp").arg("-a").arg(from).arg(to));
 }
 
-/// The command of a member without `--bootstrap`, and with `flags`.
+/// Returns a member's command with `--bootstrap` removed and `flags` added.
 fn with_flags(command: &Command, flags: &[&str]) -> Command {
     let mut changed = Command::new(command.get_program());
     changed.args(command.get_args().filter(|word| *word != "--bootstrap")).args(flags);
     changed
 }
 
-/// The health of all members, sorted, as the member at `address` sees it; `None` while it does not answer.
+/// Returns the sorted health states of all voters as seen by the member at `address`, or `None` if that member does not
+/// respond.
 fn health(cluster: &Cluster, address: &str) -> Option<Vec<String>> {
-    let output = cluster.ozone(&["admin", "om", "roles", "--json", "--om", address]).output().expect("it runs");
+    let output =
+        cluster.ozone(&["admin", "om", "roles", "--json", "--om", address]).output().expect("failed to run ozone");
     let roles: serde_json::Value = serde_json::from_slice(&output.stdout).ok()?;
     let voters = roles["members"].as_array()?.iter().filter(|member| member["role"] != "LISTENER");
     let mut health: Vec<String> = voters.filter_map(|member| Some(member["health"].as_str()?.to_owned())).collect();
@@ -43,7 +45,7 @@ fn create(cluster: &Cluster, volume: &str) {
 }
 
 fn has(cluster: &Cluster, volume: &str) -> bool {
-    cluster.ozone(&["sh", "volume", "info", volume]).output().expect("it runs").status.success()
+    cluster.ozone(&["sh", "volume", "info", volume]).output().expect("failed to run ozone").status.success()
 }
 
 #[test]
@@ -62,12 +64,14 @@ fn members_on_older_copies_catch_up_with_the_member_that_has_the_newer_state() {
         let commands: Vec<Command> = restored.iter().map(|role| cluster.kill_role(role)).collect();
         let survivor = &addresses[if restored.len() == 1 { 0 } else { 2 }];
         let unreachable = |all: &Vec<String>| all.iter().filter(|health| *health == "UNREACHABLE").count();
-        eventually("the survivor reports it", || {
+        eventually("the survivor reports the unreachable members", || {
             health(&cluster, survivor).filter(|all| unreachable(all) == restored.len())
         });
         if restored.len() > 1 {
             let roles = || run(&mut cluster.ozone(&["admin", "om", "roles", "--om", survivor]));
-            eventually("the lost quorum is explained", || roles().contains("no quorum: 1 of 3 voters").then_some(()));
+            eventually("the survivor reports the lost quorum", || {
+                roles().contains("no quorum: 1 of 3 voters").then_some(())
+            });
         }
         for (role, command) in restored.iter().zip(commands) {
             copy(&cluster.scratch().join(role), &cluster.data().join(role));
@@ -84,24 +88,27 @@ fn init_never_founds_a_second_group_and_one_member_can_recover_the_group() {
     let mut cluster = Cluster::start(Options { oms: 3, ..Options::processes() });
     let commands = MEMBERS.map(|role| with_flags(&cluster.command_of(role), &[]));
     let wipe_and_init = |cluster: &mut Cluster, at: usize| {
-        std::fs::remove_dir_all(cluster.data().join(MEMBERS[at])).expect("its disk is lost");
+        std::fs::remove_dir_all(cluster.data().join(MEMBERS[at])).expect("failed to wipe the directory");
         run(&mut with_flags(&commands[at], &["--init"]));
         cluster.revive(MEMBERS[at], with_flags(&commands[at], &[]));
     };
     let kill_all = |cluster: &mut Cluster| MEMBERS.iter().for_each(|role| drop(cluster.kill_role(role)));
     create(&cluster, "/kept");
     until_healthy(&cluster);
-    // An SCM that remembers the group would make `--init` refuse. Without one, only the members can tell.
+    // An SCM that knows the group would make `--init` fail. Without an SCM, only the other members can detect the
+    // existing group.
     cluster.kill_role("scm");
 
     // The first member loses its disk, and is initialized and started while the others are down.
     kill_all(&mut cluster);
     wipe_and_init(&mut cluster, 0);
-    eventually("it waits for them", || cluster.logs().contains("cannot found or join the om group").then_some(()));
+    eventually("the member waits for its peers", || {
+        cluster.logs().contains("cannot found or join the om group").then_some(())
+    });
     for at in [1, 2] {
         cluster.revive(MEMBERS[at], with_flags(&commands[at], &[]));
     }
-    eventually("it joins", || cluster.data().join("om/OM").exists().then_some(()));
+    eventually("the member joins the group", || cluster.data().join("om/OM").exists().then_some(()));
     until_healthy(&cluster);
     assert!(has(&cluster, "/kept"));
 

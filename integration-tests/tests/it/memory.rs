@@ -1,4 +1,4 @@
-//! A gateway holds little: of a large object that passes through it, and for connections that idle.
+//! Tests that the S3 gateway uses little memory for a large object and for idle connections.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -8,11 +8,11 @@ use std::time::Duration;
 use ozone_integration_tests::{Cluster, Options, aws, python, run, status_kib};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// The object, MiB: more than a gateway may hold, and three copies of it still fit on a disk that is nearly full.
+/// Object size in MiB. It exceeds the gateway's allowed memory, but three replicas still fit on a nearly full disk.
 const OBJECT_MIB: u64 = 448;
-/// The object where `OZONE_TEST_LONG` is set: the most that one request may carry.
+/// Object size in MiB if `OZONE_TEST_LONG` is set: the maximum for a single request.
 const OBJECT_LONG_MIB: u64 = 5 << 10;
-/// What the gateway may hold, KiB.
+/// Maximum peak resident memory of the gateway, in KiB.
 const PEAK_MAX_KIB: u64 = 256 << 10;
 
 #[test]
@@ -21,55 +21,61 @@ fn a_large_object_takes_little_of_a_gateways_memory() {
     run(&mut aws(&cluster, ["s3", "mb", "s3://large"]));
     let long = std::env::var_os("OZONE_TEST_LONG").is_some();
     let length = if long { OBJECT_LONG_MIB } else { OBJECT_MIB } << 20;
-    // One PUT of a stream, and one GET: multipart would never ask a gateway for the whole.
+    // Use one streaming PUT and one GET, because a multipart transfer never sends the whole object in one request.
     run(python(&cluster, "one_large_object.py").args(["--bucket", "large", "--length", &length.to_string()]));
     let peak = status_kib(cluster.pid("s3g"), "VmHWM:");
-    eprintln!("peak of the gateway: {} MiB", peak >> 10);
+    eprintln!("peak gateway memory: {} MiB", peak >> 10);
     assert!(peak <= PEAK_MAX_KIB, "{peak} KiB");
 
-    // A client that reads nothing for a while does not make the gateway hold the object either.
+    // A client that stops reading must not make the gateway buffer the object either.
     let link = run(&mut aws(&cluster, ["s3", "presign", "s3://large/object"]));
-    let mut slow = Command::new("curl").args(["-sf", link.trim()]).stdout(Stdio::piped()).spawn().expect("curl runs");
+    let mut slow =
+        Command::new("curl").args(["-sf", link.trim()]).stdout(Stdio::piped()).spawn().expect("failed to run curl");
     let mut first = [0; 1 << 16];
-    slow.stdout.as_mut().expect("it was piped").read_exact(&mut first).expect("the first bytes");
-    // Time in which a gateway that reads ahead without bound would have all of it.
+    slow.stdout
+        .as_mut()
+        .expect("stdout should be piped")
+        .read_exact(&mut first)
+        .expect("failed to read the first bytes");
+    // Wait long enough for a gateway with unbounded read-ahead to buffer the whole object.
     std::thread::sleep(Duration::from_secs(3));
     let peak = status_kib(cluster.pid("s3g"), "VmHWM:");
-    slow.kill().expect("it runs");
-    slow.wait().expect("it ends");
+    slow.kill().expect("failed to kill curl");
+    slow.wait().expect("failed to wait for curl");
     assert!(peak <= PEAK_MAX_KIB, "{peak} KiB with a client that does not read");
 }
 
-/// Connections that idle,
+/// Number of idle connections.
 const IDLE: usize = 10_000;
-/// and what a gateway may hold with them, KiB. The goal of 300 MiB is for release builds; what tests run keeps more for each.
+/// Maximum resident memory of the gateway with those connections, in KiB. The target of 300 MiB applies to release
+/// builds; test builds use more per connection.
 const IDLE_MAX_KIB: u64 = 330 << 10;
 
 #[test]
 fn ten_thousand_idle_connections_take_little_of_a_gateways_memory() {
     let files = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).expect("up to the maximum it may go");
+    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).expect("failed to raise the file limit");
     let set = vec!["s3.head_timeout=10min".to_owned()];
     let cluster = Cluster::start(Options { set, ..Options::processes() });
     let address = cluster.endpoint().trim_start_matches("http://");
-    // Each was of use once: what a request needs must have been given back.
+    // Send one request on each connection, to check that the request's memory is released afterward.
     let ask = |mut stream: &TcpStream| {
-        stream.write_all(b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").expect("it takes a request")
+        stream.write_all(b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").expect("failed to send the request")
     };
     let answered = |mut stream: &TcpStream| {
         let mut answer = [0; 4096];
-        let length = stream.read(&mut answer).expect("it answers");
-        assert!(answer[..length].starts_with(b"HTTP/1.1 403"), "nobody signed it");
+        let length = stream.read(&mut answer).expect("failed to read the response");
+        assert!(answer[..length].starts_with(b"HTTP/1.1 403"), "an unsigned request must get 403");
     };
     let mut idle = Vec::with_capacity(IDLE);
     for _ in 0..IDLE {
-        let stream = TcpStream::connect(address).expect("it lets us in");
+        let stream = TcpStream::connect(address).expect("failed to connect");
         ask(&stream);
         idle.push(stream);
     }
     idle.iter().for_each(answered);
     let resident = status_kib(cluster.pid("s3g"), "VmRSS:");
-    // They are still connections.
+    // Check that the connections are still open.
     ask(&idle[0]);
     answered(&idle[0]);
     eprintln!("a gateway with {IDLE} idle connections: {} MiB", resident >> 10);

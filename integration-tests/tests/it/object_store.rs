@@ -1,4 +1,5 @@
-//! The trait by which Arrow, DataFusion and Delta Lake reach storage, judged by its makers' own tests.
+//! Tests the `ObjectStore` implementation, which Arrow, DataFusion and Delta Lake use, with the `object_store` crate's
+//! own integration tests.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -19,7 +20,7 @@ use ozone_common::env::Env;
 use ozone_integration_tests::{Cluster, run};
 use ozone_object_store::Bucket;
 
-/// The trait writes tags, and has no way to read them.
+/// Checks the tags with the native client, because `ObjectStore` can write tags but cannot read them.
 async fn copies_keep_tags(store: &dyn ObjectStore, client: &Client, bucket: &str) {
     let mut tags = TagSet::default();
     tags.push("colour", "deep blue");
@@ -58,7 +59,7 @@ async fn a_rename_deletes_only_what_it_copied(store: &dyn ObjectStore) {
     store.put(&from, "old".into()).await.unwrap();
     let mut rename = pin!(store.rename(&from, &to));
     let mut outcome = None;
-    // Step by step, so that it stands between its copy and its delete.
+    // Poll the rename one step at a time, to stop it between its copy and its delete.
     while outcome.is_none() && store.head(&to).await.is_err() {
         let mut polled = false;
         let step = poll_fn(|context| match std::mem::replace(&mut polled, true) {
@@ -87,7 +88,7 @@ async fn a_failed_complete_keeps_the_parts(store: &dyn ObjectStore) {
     upload.complete().await.expect_err("a part is missing");
     late.await.unwrap();
     store.put(&above, "file".into()).await.unwrap();
-    upload.complete().await.expect_err("a file is in its directory's place");
+    upload.complete().await.expect_err("the parent path is a file");
     store.delete(&above).await.unwrap();
     upload.complete().await.unwrap();
     assert_eq!(store.get(&path).await.unwrap().bytes().await.unwrap(), "one two");

@@ -1,4 +1,5 @@
-//! Small keys of erasure-coded buckets are copies at first. Once their container has rested they are packed, and outlive as many datanodes as before.
+//! Tests packing. Small keys in an erasure-coded bucket are replicated at first, and are packed once their container
+//! has been idle. Packed keys must survive as many datanode failures as before.
 
 use ozone_integration_tests::{Cluster, eventually};
 use serde_json::Value;
@@ -9,26 +10,28 @@ const STAYS: &str = "-b stays -s 20KiB -n 400";
 const GOES: &str = "-b goes -s 20KiB -n 600";
 const BYTES: u64 = 1000 * (20 << 10);
 
-/// Those that are to stay; copies only where something was written.
+/// Returns the containers whose replication starts with `replication`, except for deleted containers and empty
+/// replicated ones.
 fn containers(cluster: &Cluster, replication: &str) -> Vec<Value> {
     let all = json(cluster, "admin container list -a");
     let is_meant = |container: &&Value| {
-        let of = container["replication"].as_str().expect("text");
+        let of = container["replication"].as_str().expect("expected a string");
         let was_written = container["numberOfBlocks"] != 0 || of.starts_with("EC-PACKED/");
         of.starts_with(replication)
             && was_written
             && container["state"] != "DELETED"
             && container["state"] != "DELETING"
     };
-    all.as_array().expect("a list").iter().filter(is_meant).cloned().collect()
+    all.as_array().expect("expected a JSON array").iter().filter(is_meant).cloned().collect()
 }
 
 fn stored(containers: &[Value]) -> u64 {
-    let replicas = containers.iter().flat_map(|container| container["replicas"].as_array().expect("a list"));
-    replicas.map(|replica| replica["usedBytes"].as_u64().expect("a number")).sum()
+    let replicas =
+        containers.iter().flat_map(|container| container["replicas"].as_array().expect("expected a JSON array"));
+    replicas.map(|replica| replica["usedBytes"].as_u64().expect("expected a number")).sum()
 }
 
-/// All that is left of the copies, once everything is packed and whole.
+/// Returns the packed containers once all replicated containers have been packed and none is missing a shard.
 fn packed(cluster: &Cluster) -> Option<Vec<Value>> {
     let report = json(cluster, "admin container report");
     let unwell = ["MISSING", "UNDER_REPLICATED"].iter().any(|health| report["stats"][health] != 0);
@@ -43,27 +46,27 @@ fn small_keys_are_packed_outlive_datanodes_and_give_their_space_back() {
     for load in [STAYS, GOES] {
         ok(&cluster, &format!("freon ockg {load} --inline never --replication rs-3-2-1024k"));
     }
-    let copies = eventually("one copy more than the code has parity", || {
+    let copies = eventually("each block has parity + 1 replicas", || {
         let copies = containers(&cluster, "EC-SMALL/");
         (stored(&copies) == 3 * BYTES).then_some(copies)
     });
     for container in &copies {
         ok(&cluster, &format!("admin container close {}", container["containerID"]));
     }
-    // Deletes of unused ids may cause a second packing, during which the blocks are stored twice.
-    eventually("they are packed into 1.8 times their size", || {
+    // Deletes of unused block IDs may cause a second packing, during which the blocks are stored twice.
+    eventually("the packed keys use less than 1.8 times their size", || {
         packed(&cluster).filter(|it| stored(it) < BYTES * 18 / 10)
     });
     for load in [STAYS, GOES] {
         ok(&cluster, &format!("freon ockv {load}"));
     }
-    // What they had is computed out of the others, for readers at once and then for good.
+    // Lost shards are computed from the others: first on demand for readers, and then permanently by repair.
     let gone = ["dn1", "dn2"].map(|role| id(&cluster, role));
     ["dn1", "dn2"].iter().for_each(|role| drop(cluster.kill_role(role)));
     ok(&cluster, &format!("freon ockv {STAYS}"));
     ok(&cluster, &format!("freon ockv {GOES}"));
-    eventually("what the dead had is on others", || {
-        let members = |container: &Value| container["members"].as_array().expect("members").clone();
+    eventually("the lost shards are reconstructed", || {
+        let members = |container: &Value| container["members"].as_array().expect("expected a members array").clone();
         let is_gone = |member: &Value| gone.iter().any(|gone| member == gone);
         packed(&cluster).filter(|packed| !packed.iter().flat_map(members).any(|member| is_gone(&member)))
     });
@@ -80,12 +83,12 @@ fn packed_containers_give_back_the_space_of_deleted_keys() {
     for container in containers(&cluster, "EC-SMALL/") {
         ok(&cluster, &format!("admin container close {}", container["containerID"]));
     }
-    let before = eventually("they are packed", || packed(&cluster));
+    let before = eventually("the keys are packed", || packed(&cluster));
     ok(&cluster, "sh bucket delete -r --yes /vol1/goes");
-    eventually("those that are left are packed anew", || {
+    eventually("the remaining keys are repacked", || {
         packed(&cluster).filter(|now| stored(now) < stored(&before) * 6 / 10)
     });
     ok(&cluster, &format!("freon ockv {STAYS}"));
     ok(&cluster, "sh bucket delete -r --yes /vol1/stays");
-    eventually("nothing is left", || containers(&cluster, "EC-").is_empty().then_some(()));
+    eventually("all containers are deleted", || containers(&cluster, "EC-").is_empty().then_some(()));
 }

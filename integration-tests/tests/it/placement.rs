@@ -1,4 +1,4 @@
-//! Where writes go, and how reads and writes continue while datanodes or SCM members are down.
+//! Tests block placement, and that reads and writes continue while datanodes or SCM members are down.
 
 use std::path::Path;
 
@@ -8,12 +8,12 @@ use crate::heal::{json, ok, start};
 
 const MIB: u64 = 1 << 20;
 
-/// Returns whether a `freon` line succeeds, or its error output.
+/// Runs a `freon` command, and returns its output as an error if it fails.
 fn freon(cluster: &Cluster, line: &str) -> Result<(), String> {
     let line = format!("freon {line}");
     let mut command = cluster.ozone(&line.split(' ').collect::<Vec<_>>());
     // `freon` measures the listed processes, and some of them were killed.
-    let output = command.env_remove("OZONE_PIDS").output().expect("the program starts");
+    let output = command.env_remove("OZONE_PIDS").output().expect("failed to run ozone");
     let text = String::from_utf8_lossy(&output.stderr) + String::from_utf8_lossy(&output.stdout);
     if output.status.success() { Ok(()) } else { Err(text.into_owned()) }
 }
@@ -29,7 +29,8 @@ fn an_erasure_coded_key_written_without_one_datanode_survives_two_more() {
     ["dn2", "dn3"].iter().for_each(|role| drop(cluster.kill_role(role)));
     ok(&cluster, &format!("freon ockv {load} -p during"));
 
-    let refusal = freon(&cluster, &format!("ockg {load} -p refused")).expect_err("two copies are too few");
+    let refusal =
+        freon(&cluster, &format!("ockg {load} -p refused")).expect_err("a write with two datanodes must fail");
     assert!(refusal.contains("needs 3 datanodes; 5 are known"), "{refusal}");
     cluster.revive("dn1", first);
     eventually("writes resume", || freon(&cluster, &format!("ockg {load} -p after")).ok());
@@ -42,7 +43,8 @@ fn a_restarted_om_serves_reads_without_the_quorum_of_the_scm() {
     let load = "-b kept -s 20KiB -n 20";
     ok(&cluster, &format!("freon ockg {load} --inline never"));
     // A member responds from its own tables, so the survivor must have applied the allocation.
-    let survivor = cluster.roles().into_iter().find(|role| role.name == "scm3").expect("a member").address;
+    let survivor =
+        cluster.roles().into_iter().find(|role| role.name == "scm3").expect("the member should exist").address;
     eventually("the survivor has caught up", || {
         let roles = json(&cluster, "admin scm roles");
         let members = roles["members"].as_array()?;
@@ -52,12 +54,12 @@ fn a_restarted_om_serves_reads_without_the_quorum_of_the_scm() {
     ["scm", "scm2"].iter().for_each(|role| drop(cluster.kill_role(role)));
     let om = cluster.kill_role("om");
     cluster.revive("om", om);
-    eventually("the keys are read", || freon(&cluster, &format!("ockv {load}")).ok());
+    eventually("the keys are readable", || freon(&cluster, &format!("ockv {load}")).ok());
 }
 
 fn has_bytes(path: &Path) -> bool {
     match std::fs::read_dir(path) {
-        Ok(mut entries) => entries.any(|entry| has_bytes(&entry.expect("an entry").path())),
+        Ok(mut entries) => entries.any(|entry| has_bytes(&entry.expect("failed to read a directory entry").path())),
         Err(_) => std::fs::metadata(path).is_ok_and(|file| file.len() >= 64 << 10),
     }
 }
@@ -69,13 +71,15 @@ fn writes_reach_every_disk_and_fill_their_containers() {
     ok(&cluster, "sh bucket create /s3v/spread --inline never --durability memory");
     ok(&cluster, "freon ockg -v s3v -b spread -p small -s 16KiB -n 100");
     for datanode in ["dn1", "dn2", "dn3"] {
-        let entries = std::fs::read_dir(cluster.data().join(datanode)).expect("a folder");
-        let busy = entries.filter(|entry| has_bytes(&entry.as_ref().expect("an entry").path().join("containers")));
+        let entries = std::fs::read_dir(cluster.data().join(datanode)).expect("failed to list the directory");
+        let busy = entries.filter(|entry| {
+            has_bytes(&entry.as_ref().expect("failed to read a directory entry").path().join("containers"))
+        });
         assert_eq!(busy.count(), 3, "disks of {datanode} with blocks");
     }
-    // 16 MiB reserved for each of these would spend 60 containers.
+    // Reserving 16 MiB for each of these keys would use 60 containers.
     ok(&cluster, "freon ockg -v s3v -b spread -p large -s 1100KiB -n 120 -t 2");
     let containers = json(&cluster, "admin container list -a");
-    let count = containers.as_array().expect("a list").len() as u64;
+    let count = containers.as_array().expect("expected a JSON array").len() as u64;
     assert!(count * 32 * MIB <= 4 * 120 * (1100 << 10), "{containers:#}");
 }

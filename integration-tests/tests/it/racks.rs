@@ -1,4 +1,4 @@
-//! Replicas stand in several racks, also those that were written before anybody said where the racks are.
+//! Tests that replicas are spread across racks, including replicas written before the topology was configured.
 
 use std::collections::BTreeSet;
 
@@ -7,19 +7,19 @@ use serde_json::Value;
 
 use crate::heal::{json, ok};
 
-/// The racks of a container's members.
+/// Returns the racks of a container's member datanodes.
 fn racks(nodes: &Value, container: &Value) -> BTreeSet<String> {
     let rack = |member: &Value| {
-        let nodes = nodes.as_array().expect("a list");
-        let node = nodes.iter().find(|node| node["id"] == *member).expect("it registered");
-        node["networkLocation"].as_str().expect("text").to_owned()
+        let nodes = nodes.as_array().expect("expected a JSON array");
+        let node = nodes.iter().find(|node| node["id"] == *member).expect("the datanode should be registered");
+        node["networkLocation"].as_str().expect("expected a string").to_owned()
     };
-    container["members"].as_array().expect("members").iter().map(rack).collect()
+    container["members"].as_array().expect("expected a members array").iter().map(rack).collect()
 }
 
 #[test]
 fn containers_are_moved_apart_once_racks_are_known() {
-    let table = tempfile::NamedTempFile::new().expect("a file");
+    let table = tempfile::NamedTempFile::new().expect("failed to create a temporary file");
     let mut set = ["heartbeat=200ms", "stale_after=1s", "dead_after=60s", "replication_interval=300ms"]
         .map(|s| format!("scm.{s}"))
         .to_vec();
@@ -28,26 +28,28 @@ fn containers_are_moved_apart_once_racks_are_known() {
     ok(&cluster, "admin safemode wait");
     ok(&cluster, "freon ockg -b apart -s 20KiB -n 200 --inline never");
     let written = json(&cluster, "admin container list -a");
-    let ids: Vec<String> = written.as_array().expect("a list").iter().map(|it| it["containerID"].to_string()).collect();
+    let ids: Vec<String> =
+        written.as_array().expect("expected a JSON array").iter().map(|it| it["containerID"].to_string()).collect();
     ids.iter().for_each(|id| drop(ok(&cluster, &format!("admin container close {id}"))));
 
-    // All four in one rack, then the one that a container lacks in another: whichever it is, there is a container without it.
+    // All four datanodes start in one rack. Move a datanode that is not a member of the first container to a second
+    // rack, so that at least one container is misplaced.
     let nodes = json(&cluster, "admin printTopology");
-    let nodes = nodes.as_array().expect("a list");
+    let nodes = nodes.as_array().expect("expected a JSON array");
     assert!(nodes.iter().all(|node| node["networkLocation"] == "/default-rack"));
-    let members = &written[0]["members"].as_array().expect("members").clone();
-    let other = nodes.iter().find(|node| !members.contains(&node["id"])).expect("a fourth");
+    let members = &written[0]["members"].as_array().expect("expected a members array").clone();
+    let other = nodes.iter().find(|node| !members.contains(&node["id"])).expect("expected a non-member datanode");
     let line = |node: &Value| {
         let rack = if node["id"] == other["id"] { "/row1/b" } else { "/row1/a" };
-        format!("{} {rack}\n", node["id"].as_str().expect("text"))
+        format!("{} {rack}\n", node["id"].as_str().expect("expected a string"))
     };
-    std::fs::write(table.path(), nodes.iter().map(line).collect::<String>()).expect("written");
+    std::fs::write(table.path(), nodes.iter().map(line).collect::<String>()).expect("failed to write the file");
     eventually("every container is in both racks", || {
         let nodes = json(&cluster, "admin printTopology");
         let containers = json(&cluster, "admin container list -a");
-        // Those that nothing was written to are gone.
-        let is_left = |it: &&Value| !it["state"].as_str().expect("text").starts_with("DELET");
-        let mut left = containers.as_array().expect("a list").iter().filter(is_left);
+        // Empty containers are deleted, so ignore them.
+        let is_left = |it: &&Value| !it["state"].as_str().expect("expected a string").starts_with("DELET");
+        let mut left = containers.as_array().expect("expected a JSON array").iter().filter(is_left);
         let is_apart = |it: &Value| it["state"] == "CLOSED" && racks(&nodes, it).len() == 2;
         let blocks: u64 = left.clone().filter_map(|it| it["numberOfBlocks"].as_u64()).sum();
         (blocks == 200 && left.all(is_apart)).then_some(())

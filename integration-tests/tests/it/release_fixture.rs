@@ -1,11 +1,12 @@
-//! A cluster that an earlier release stored opens complete; see `integration-tests/fixtures/README.md`.
+//! Tests that the current build opens a cluster stored by an earlier release without losing data. See
+//! `integration-tests/fixtures/README.md`.
 
 use ozone_integration_tests::{Cluster, Options, python, root, run};
 
 use crate::heal::ok;
 
 fn check(release: &str) {
-    let keys = tempfile::tempdir().expect("a temporary folder");
+    let keys = tempfile::tempdir().expect("failed to create a temporary directory");
     let kms = keys.path().join("kms.keys");
     let mut set = vec![format!("s3.kms=file:{}", kms.display())];
     // The open upload and the open file must not expire, however old the fixture is.
@@ -19,7 +20,7 @@ fn check(release: &str) {
         run(script.env("AWS_EC2_METADATA_DISABLED", "true").arg(verb).arg(&fixture).arg(cluster.data()));
     };
     step(&cluster, "unpack");
-    std::fs::copy(cluster.data().join("kms.keys"), &kms).expect("the key file was written");
+    std::fs::copy(cluster.data().join("kms.keys"), &kms).expect("failed to copy the key file");
     cluster.start_again();
     ok(&cluster, "admin safemode wait");
     step(&cluster, "check");

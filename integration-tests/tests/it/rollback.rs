@@ -1,4 +1,4 @@
-//! Every role, started on older, truncated or empty directories: one member, and all of them.
+//! Starts each role on older, truncated or empty data directories, first for one member and then for all members.
 
 use std::process::Command;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 const OM: Role = Role::Manager(Group::Om);
 const SCM: Role = Role::Manager(Group::Scm);
 
-/// Generates a module for each role, with a module for each damage, with the tests `one_member` and `all_members`.
+/// Generates the tests `one_member` and `all_members` in a nested module for each role and each kind of damage.
 macro_rules! matrix {
     ($($module:ident: $role:expr),*) => {$(
         mod $module {
@@ -21,12 +21,12 @@ macro_rules! matrix {
 
             #[test]
             fn one_member() {
-                heals($role, Damage::$damage);
+                check_one_member_damaged($role, Damage::$damage);
             }
 
             #[test]
             fn all_members() {
-                stops_and_loses_nothing($role, Damage::$damage);
+                check_all_members_damaged($role, Damage::$damage);
             }
         }
     )*};
@@ -34,16 +34,16 @@ macro_rules! matrix {
 
 matrix!(om: OM, scm: SCM, datanode: Role::Datanode);
 
-fn heals(role: Role, damage: Damage) {
+fn check_one_member_damaged(role: Role, damage: Damage) {
     let mut it = Rollback::prepare();
     let members = it.members(role);
-    // The last member is started with `--bootstrap`, as every member but the founder is.
+    // The last member is started with `--bootstrap`, like every member except the one that created the group.
     let (others, victim) = members.split_at(2);
     it.damage(victim, damage);
     it.start(victim);
     it.check_complete();
 
-    // The healed member must be able to stand in for the others.
+    // The repaired member must be able to take over from the others.
     match role {
         Role::Manager(group) => {
             it.wait_for(&format!("admin {} roles", group.name()), |roles| {
@@ -59,21 +59,22 @@ fn heals(role: Role, damage: Damage) {
     it.verify(&["early", "later", "new"]);
 }
 
-fn stops_and_loses_nothing(role: Role, damage: Damage) {
+fn check_all_members_damaged(role: Role, damage: Damage) {
     let mut it = Rollback::prepare();
     let members = it.members(role);
     it.damage(&members, damage);
     if let (Role::Manager(_), Damage::Wiped) = (role, damage) {
-        // The mistake: a new group is founded in place of the lost one.
+        // Simulate an operator's mistake: initialize a new group in place of the lost one.
         let founded = it.command(&members[0], &["--init", "--force"]).status().unwrap();
         assert!(founded.success(), "{}", it.stderr(&members[0]));
     }
     it.start(&members);
     match (role, damage) {
         (Role::Manager(group), Damage::Truncated) => {
-            // Depending on which files were cut, a member refuses to start or waits for one that has all entries.
+            // Depending on which files were truncated, a member either refuses to start or waits for a member that has
+            // all entries.
             for name in &members {
-                eventually("the member names the cause and the next step", || {
+                eventually("the member reports the cause and the next step", || {
                     let log = std::fs::read_to_string(it.cluster.data().join(format!("log/{name}.log"))).unwrap();
                     let has_failed = it.cluster.exit_of(name).is_some_and(|status| !status.success());
                     let is_waiting = log.contains("was committed; start a member that has that entry");
@@ -98,11 +99,12 @@ fn stops_and_loses_nothing(role: Role, damage: Damage) {
     it.check_complete();
 }
 
-/// Asserts that the manager is reported as behind, that it refuses writes with the cause, and that reads continue.
+/// Asserts that the manager is reported as behind, that it rejects writes with an error naming the cause, and that
+/// reads continue.
 fn assert_fenced(it: &Rollback, group: Group, damage: Damage) {
     it.wait_for("admin rollback status", |status| status[format!("{}Behind", group.name())].is_string());
     let cause = format!("the {}'s state is older than the cluster's", group.name().to_uppercase());
-    // The OM holds no spare ids of this replication, so the write needs an allocation.
+    // The OM has no spare block IDs for this replication, so the write needs an allocation from the SCM.
     let refusal = it.ozone("sh bucket create /vol1/refused --replication ONE");
     let refusal = refusal.and_then(|_| it.ozone("sh key put /vol1/refused/key /bin/sh")).unwrap_err();
     assert!(refusal.contains(&cause) && refusal.contains("newest data directories"), "{refusal}");
@@ -135,7 +137,7 @@ fn an_admin_can_accept_an_older_om() {
     assert!(it.ozone("admin rollback accept om").unwrap_err().contains("--yes"));
     it.ozone("admin rollback accept om --yes").unwrap();
     it.write("new");
-    // The queue positions of these deletes were used in the lost history too.
+    // These deletes reuse queue positions that the lost history also used.
     it.delete("early");
     it.wait_for_blocks_of(3);
     it.verify(&["new"]);
@@ -147,7 +149,7 @@ fn an_admin_can_accept_a_new_scm_and_keys_stay_readable() {
     let (scms, oms) = (it.members(SCM), it.members(OM));
     it.damage(&scms, Damage::Wiped);
     assert!(it.command(&scms[0], &["--init", "--force"]).status().unwrap().success());
-    // The OMs forget where the containers are.
+    // Restart the OMs to clear their cached container locations.
     it.stop(&oms);
     it.start(&[scms, oms].concat());
     assert_fenced(&it, Group::Scm, Damage::Wiped);
@@ -155,7 +157,8 @@ fn an_admin_can_accept_a_new_scm_and_keys_stay_readable() {
     it.ozone("admin rollback accept scm --yes").unwrap();
     it.write("new");
     it.verify(&["early", "late", "later", "new"]);
-    // Datanodes obey the new SCM although its term is lower, and containers without a record block no delete.
+    // Datanodes accept the new SCM's commands although its term is lower, and containers unknown to the SCM do not
+    // block deletes.
     it.delete("early");
     it.delete("new");
     it.wait_for_blocks_of(0);

@@ -1,4 +1,4 @@
-//! `ozone sh`, `admin`, `s3` and the rest of the command line: every command against a cluster, its errors and exit codes.
+//! Tests `ozone sh`, `admin`, `s3` and the other commands against a cluster, including their errors and exit codes.
 
 use std::io::Write;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::process::{Command, Output, Stdio};
 use ozone_integration_tests::{Cluster, aws, eventually, program, run, sha256};
 use serde_json::Value;
 
-/// A command line whose words stand apart by blanks; answers stdout.
+/// Runs `ozone` with the space-separated arguments in `line`, asserts that it succeeds, and returns its stdout.
 fn ok(cluster: &Cluster, line: &str) -> String {
     run(&mut cluster.ozone(&words(line)))
 }
@@ -21,7 +21,8 @@ fn json(cluster: &Cluster, line: &str) -> Value {
     serde_json::from_str(&text).unwrap_or_else(|error| panic!("{line}: {error}: {text}"))
 }
 
-/// The command fails with this exit code, one line on stderr that has `part`, and nothing on stdout.
+/// Asserts that a command exits with `code`, prints nothing to stdout, and prints an error that contains `expected`.
+/// The error must be a single line unless it is a usage error.
 fn fails(cluster: &Cluster, line: &str, code: i32, part: &str) {
     let Output { status, stdout, stderr } = cluster.ozone(&words(line)).output().unwrap();
     let stderr = String::from_utf8(stderr).unwrap();
@@ -46,7 +47,7 @@ fn write(path: &Path, length: usize) {
 #[test]
 fn every_command_does_what_it_says() {
     let cluster = Cluster::single();
-    eventually("the cluster takes writes", || {
+    eventually("the cluster accepts writes", || {
         let status = cluster.ozone(&["admin", "safemode", "wait", "--wait-timeout", "1s"]).status().unwrap();
         status.success().then_some(())
     });
@@ -91,13 +92,13 @@ fn volumes(cluster: &Cluster) {
     assert_eq!(ok(cluster, "sh volume delete /vol-b"), "volume vol-b is deleted\n");
     fails(cluster, "sh volume delete /vol-b", 3, "VOLUME_NOT_FOUND");
 
-    // An address may name the OM, and one where nothing listens is told at once.
+    // A URI may include the OM's address. An unreachable address is reported immediately.
     let om = cluster.variable("OZONE_OM_ADDRESS").to_owned();
     let named = Command::new(program()).args(["sh", "volume", "info", &format!("o3://{om}/vol-a")]).output().unwrap();
     assert!(named.status.success(), "{}", String::from_utf8_lossy(&named.stderr));
     fails(cluster, "sh volume info o3://127.0.0.1:1/vol-a", 4, "cannot reach the OM at 127.0.0.1:1");
 
-    // `ozone-sh` lies beside `ozone` and is `ozone sh`.
+    // `ozone-sh` is installed next to `ozone` and is equivalent to `ozone sh`.
     let beside = program().with_file_name("ozone-sh");
     let same = run(Command::new(&beside).args(["volume", "info", "/vol-a", "--json"]).envs(cluster.environment()));
     assert_eq!(serde_json::from_str::<Value>(&same).unwrap(), info);
@@ -151,7 +152,7 @@ fn keys(cluster: &Cluster) {
         names.sort();
         names
     };
-    // One frame, a frame and a byte, several chunks; and nothing at all.
+    // Sizes include an empty key, exactly one frame, one frame plus a byte, and several chunks.
     for length in [0, 1, 5_000, 1 << 20, (1 << 20) + 1, 9_000_001] {
         let file = at(&format!("up-{length}"));
         write(Path::new(&file), length);
@@ -166,7 +167,7 @@ fn keys(cluster: &Cluster) {
             assert!(cat.status.success() && cat.stdout == std::fs::read(&file).unwrap(), "{key}");
         }
     }
-    // Files are replaced only when told, and nothing is left of what failed.
+    // A local file is overwritten only with `--force`, and a failed download leaves no file behind.
     let before = names();
     let down = at("down-disk-5000");
     fails(cluster, &format!("sh key get /vol-a/disk/dir/key-1 {down}"), 1, "--force");
@@ -181,7 +182,7 @@ fn keys(cluster: &Cluster) {
     let fetched = ok(cluster, &format!("sh key get /vol-a/disk/dir/key-5000 {}", folder.display()));
     assert_eq!(fetched, format!("{} (4.88 KiB)\n", at("key-5000")));
 
-    // Stdin, metadata, conditions.
+    // Upload from stdin, metadata, and conditional writes.
     let mut put = cluster.ozone(&[
         "sh",
         "key",
@@ -201,7 +202,7 @@ fn keys(cluster: &Cluster) {
     assert_eq!((&info["name"], &info["dataSize"]), (&"odd \u{1b}[1m//".into(), &11.into()));
     assert_eq!((&info["metadata"]["colour"], &info["headers"]["content-type"]), (&"blue".into(), &"text/x".into()));
     let shown = cluster.ozone(&["sh", "key", "info", "/vol-a/disk/odd \u{1b}[1m//"]).output().unwrap();
-    assert!(!shown.stdout.contains(&0x1b), "no name writes on the terminal");
+    assert!(!shown.stdout.contains(&0x1b), "escape sequences in key names must not reach the terminal");
     let file = at("up-1");
     fails(cluster, &format!("sh key put /vol-a/disk/dir/key-1 {file} --if-absent"), 1, "KEY_ALREADY_EXISTS");
     let generation = json(cluster, "sh key info /vol-a/disk/dir/key-1")["generation"].as_u64().unwrap();
@@ -211,14 +212,14 @@ fn keys(cluster: &Cluster) {
     fails(cluster, &expecting(generation), 1, "KEY_CHANGED");
     fails(cluster, &format!("sh key put /vol-a/disk/x {file} -r ONE"), 1, "replication is the bucket's");
 
-    // Where the bytes are.
+    // Block locations.
     let info = json(cluster, "sh key info /vol-a/disk/dir/key-9000001");
     let blocks = info["ozoneKeyLocations"].as_array().unwrap();
     assert_eq!(blocks.iter().map(|block| block["length"].as_u64().unwrap()).sum::<u64>(), 9_000_001);
     assert!(blocks.iter().all(|block| block["datanodes"].as_array().unwrap().len() == 3), "{info}");
     assert_eq!(json(cluster, "sh key info /vol-a/memory/dir/key-1")["inline"], true);
 
-    // Copies.
+    // Key copies.
     ok(cluster, "sh key cp /vol-a/disk/dir/key-9000001 /vol-a/memory/copy");
     ok(cluster, "sh key cp /vol-a/memory copy again");
     ok(cluster, &format!("sh key get /vol-a/memory/again {}", at("again")));
@@ -251,7 +252,7 @@ fn listings(cluster: &Cluster) {
     assert_eq!(String::from_utf8(cut.stdout).unwrap().lines().count(), 3);
     assert!(String::from_utf8(cut.stderr).unwrap().contains("--start 'n/0000000001'"));
     fails(cluster, "sh key list /vol-a/gone", 3, "BUCKET_NOT_FOUND");
-    // Whoever reads goes away: silence and 141, as after SIGPIPE.
+    // If the reader closes the pipe, the command prints no error and exits with 141, as after SIGPIPE.
     let mut listing = cluster.ozone(&["sh", "key", "list", "/vol-a/many", "--all"]);
     let mut listing = listing.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     drop(listing.stdout.take());
@@ -312,12 +313,12 @@ fn states(cluster: &Cluster) {
     fails(cluster, "admin safemode status --scm 127.0.0.1:1", 4, "cannot reach the SCM");
 }
 
-/// Clients that know the map of before, as the gateway does, go on.
+/// Checks that clients with an outdated shard map, such as the gateway, keep working after a shard is added.
 fn shards(cluster: &Cluster) {
     assert_eq!(json(cluster, "admin om shards"), serde_json::json!({ "shards": 1, "version": 1 }));
     run(&mut aws(cluster, ["s3", "mb", "s3://one-shard"]));
     assert_eq!(ok(cluster, "admin om shards --add"), "2 (map version 2)\n");
-    // Buckets take turns.
+    // New buckets are assigned to the shards round-robin.
     for bucket in ["s3://shard-a", "s3://shard-b", "s3://shard-c"] {
         run(&mut aws(cluster, ["s3", "mb", bucket]));
         run(&mut aws(cluster, ["s3", "cp", "Cargo.toml", &format!("{bucket}/x")]));
@@ -327,7 +328,7 @@ fn shards(cluster: &Cluster) {
     run(&mut aws(cluster, ["s3", "rb", "s3://one-shard"]));
 }
 
-/// One tree through both doors: S3 and the shell.
+/// Checks that S3 and the shell see the same directory tree.
 fn directories(cluster: &Cluster) {
     ok(cluster, "sh bucket create /s3v/tree -l FSO");
     assert_eq!(json(cluster, "sh bucket info /s3v/tree")["bucketLayout"], "FILE_SYSTEM_OPTIMIZED");
@@ -349,7 +350,7 @@ fn directories(cluster: &Cluster) {
     run(&mut aws(cluster, ["s3", "rb", "--force", "s3://tree"]));
 }
 
-/// 32 writers at once fill a bucket to its quota, and not a key further.
+/// Checks that 32 concurrent writers fill a bucket exactly to its quota and no further.
 fn quotas(cluster: &Cluster) {
     ok(cluster, "sh bucket create /s3v/limited --quota 480KB");
     let load = "freon ockg -v s3v -b limited -n 100 -t 32 -s 4KiB";
@@ -370,7 +371,8 @@ fn quotas(cluster: &Cluster) {
     run(&mut aws(cluster, ["s3", "rb", "--force", "s3://limited"]));
 }
 
-/// A link leads every client to the bucket; deleting it, even with all that is in it, leaves the bucket alone.
+/// Checks that every client can reach a bucket through a link, and that deleting the link, even recursively, leaves the
+/// source bucket intact.
 fn links(cluster: &Cluster) {
     ok(cluster, "sh volume create /elsewhere");
     ok(cluster, "sh bucket create /elsewhere/linked");
@@ -388,7 +390,7 @@ fn links(cluster: &Cluster) {
     ok(cluster, "sh bucket delete /elsewhere/linked -r --yes");
 }
 
-/// A bucket that keeps versions is emptied of them, too.
+/// Checks that a recursive delete of a versioned bucket also deletes its old versions.
 fn versions(cluster: &Cluster) {
     ok(cluster, "sh bucket create /s3v/versions");
     fails(cluster, "sh bucket update /s3v/versions", 2, "--versioning");
@@ -403,7 +405,7 @@ fn versions(cluster: &Cluster) {
     ok(cluster, "sh bucket delete /s3v/versions -r --yes");
 }
 
-/// What was there stays readable by every client, and what changed is told.
+/// Checks that a snapshot's contents stay readable by every client, and that the diff reports all changes.
 fn snapshots(cluster: &Cluster) {
     ok(cluster, "sh bucket create /s3v/kept -l FSO");
     run(&mut aws(cluster, ["s3", "sync", "src", "s3://kept/a/src"]));
@@ -440,7 +442,7 @@ fn secrets(cluster: &Cluster) {
     assert_eq!(own["accessKey"], cluster.variable("AWS_ACCESS_KEY_ID"));
     assert_eq!(own["secretKey"], cluster.variable("AWS_SECRET_ACCESS_KEY"));
     let bob = json(cluster, "s3 getsecret -u bob");
-    assert_eq!(json(cluster, "s3 getsecret -u bob"), bob, "a second call shows the same");
+    assert_eq!(json(cluster, "s3 getsecret -u bob"), bob, "a second call must return the same secret");
     let secret = bob["secretKey"].as_str().unwrap();
     assert_eq!(
         ok(cluster, "s3 getsecret -u bob -e"),
@@ -449,7 +451,7 @@ fn secrets(cluster: &Cluster) {
     fails(cluster, "s3 getsecret -u bob --as carol", 1, "PERMISSION_DENIED");
     ok(cluster, "s3 revokesecret -y -u bob");
     fails(cluster, "s3 revokesecret -u bob", 3, "S3_SECRET_NOT_FOUND");
-    assert_ne!(json(cluster, "s3 getsecret -u bob"), bob, "a new one after it was revoked");
+    assert_ne!(json(cluster, "s3 getsecret -u bob"), bob, "a revoked secret must be replaced");
 }
 
 fn settings(cluster: &Cluster) {
@@ -460,7 +462,7 @@ fn settings(cluster: &Cluster) {
     ok(cluster, &format!("config check {}", path.display()));
     std::fs::write(&path, "[om]\nrcp_bind = 'x'").unwrap();
     fails(cluster, &format!("config check {}", path.display()), 1, "did you mean `rpc_bind`?");
-    // Addresses of tools come from the file where neither flag nor environment names them.
+    // Tools read addresses from the configuration file if neither a flag nor the environment sets them.
     let om = cluster.variable("OZONE_OM_ADDRESS");
     std::fs::write(&path, format!("[client]\nom_addresses = ['{om}']")).unwrap();
     let named = Command::new(program()).args(["sh", "volume", "list", "--config"]).arg(&path).output().unwrap();

@@ -1,4 +1,5 @@
-//! Slow clients cost a gateway little memory and keep nobody waiting, and their downloads outlive an overwrite.
+//! Tests that slow clients use little gateway memory and do not block other clients, and that their downloads survive
+//! an overwrite.
 
 use ozone_integration_tests::{Cluster, Options, run};
 use serde_json::Value;
@@ -7,14 +8,15 @@ use serde_json::Value;
 fn slow(cluster: &Cluster, arguments: &str) -> Value {
     let line = format!("freon slow --json {arguments}");
     let report = run(&mut cluster.ozone(&line.split(' ').collect::<Vec<_>>()));
-    serde_json::from_str(&report).expect("a report in JSON")
+    serde_json::from_str(&report).expect("expected a JSON report")
 }
 
 #[test]
 fn hundreds_of_paused_transfers_hold_little_memory_and_finish() {
     const TRANSFERS: u64 = 300;
-    // Each transfer would hold more than 1 MiB with its read-ahead, write buffers or parity. The budget is small, so that
-    // the windows of fast transfers do not hide that. Shared memory with datanodes would count as resident too.
+    // Without a limit, each transfer would hold more than 1 MiB of read-ahead, write buffers or parity. The memory
+    // budget is small so that the windows of fast transfers do not hide this. Local transport is off because memory
+    // shared with datanodes would also count as resident.
     let set = ["s3.memory_max=64MiB", "fs.memory_max=64MiB", "fs.cache_max=0", "datanode.local=false"];
     let cluster = Cluster::start(Options { datanodes: 5, set: set.map(str::to_owned).into(), ..Options::processes() });
     run(&mut cluster.ozone(&["sh", "bucket", "create", "/s3v/coded", "--replication", "rs-3-2-1024k"]));
@@ -31,7 +33,7 @@ fn hundreds_of_paused_transfers_hold_little_memory_and_finish() {
         let pid = cluster.pid(role);
         let report =
             slow(&cluster, &format!("-n {TRANSFERS} --size 12MiB --rate 0 -d 100ms --finish 1 --pid {pid} {load}"));
-        let resident_mib = report["beside"]["resident_mib"].as_u64().expect("a number");
+        let resident_mib = report["beside"]["resident_mib"].as_u64().expect("expected a number");
         assert!(resident_mib < TRANSFERS, "{load}: {report}");
     }
 }

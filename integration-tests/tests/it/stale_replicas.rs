@@ -1,4 +1,4 @@
-//! Datanodes come back with older replicas. The cluster merges them, or reports that it cannot.
+//! Tests datanodes that restart with outdated replicas. The cluster must merge the replicas, or report that it cannot.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::heal::{json, ok, start_with};
 
-/// A cluster without spare datanodes in which none is given up, so that only merges can repair it.
+/// Starts a cluster that has no spare datanodes and declares none dead, so that only merges can repair it.
 fn start(datanodes: u32, replication: &str) -> Cluster {
     let cluster = start_with(datanodes, &["scm.dead_after=10min", "scm.open_containers=1"]);
     ok(&cluster, &format!("sh bucket create /s3v/data --inline never --replication {replication}"));
@@ -18,8 +18,8 @@ fn start(datanodes: u32, replication: &str) -> Cluster {
 fn file(cluster: &Cluster, key: u8) -> PathBuf {
     let path = cluster.scratch().join(format!("key{key}"));
     let bytes: Vec<u8> = (0..3_200_000_u32).map(|at| (at % 251) as u8 ^ key).collect();
-    #[expect(clippy::disallowed_methods, reason = "it is the input of another program")]
-    std::fs::write(&path, bytes).expect("it is written");
+    #[expect(clippy::disallowed_methods, reason = "the file is input for another process")]
+    std::fs::write(&path, bytes).expect("failed to write the file");
     path
 }
 
@@ -38,7 +38,7 @@ fn copy(from: &Path, to: &Path) {
     run(Command::new("cp").arg("-a").arg(from).arg(to));
 }
 
-/// Copies the folder of a running datanode, like a snapshot of its virtual machine.
+/// Copies the directory of a running datanode, like a snapshot of its virtual machine.
 fn snapshot(cluster: &mut Cluster, role: &str, name: &str) {
     cluster.pause_role(role);
     copy(&cluster.data().join(role), &cluster.scratch().join(format!("{role}-{name}")));
@@ -55,10 +55,16 @@ fn roll_back(cluster: &mut Cluster, roles: &[&str], name: &str) {
 
 fn written_containers(cluster: &Cluster) -> Vec<Value> {
     let all = json(cluster, "admin container list -a");
-    all.as_array().expect("a list").iter().filter(|container| container["numberOfBlocks"] != 0).cloned().collect()
+    all.as_array()
+        .expect("expected a JSON array")
+        .iter()
+        .filter(|container| container["numberOfBlocks"] != 0)
+        .cloned()
+        .collect()
 }
 
-/// Waits until all containers with blocks are closed and HEALTHY, and each member holds `blocks` blocks in all.
+/// Waits until all non-empty containers are closed and healthy, and each member datanode holds a total of `blocks`
+/// blocks.
 fn wait_until_merged(cluster: &Cluster, members: usize, blocks: u64) {
     eventually("every member has every block", || {
         let (containers, stats) =
@@ -72,7 +78,7 @@ fn wait_until_merged(cluster: &Cluster, members: usize, blocks: u64) {
 }
 
 fn wait_for_report(cluster: &Cluster, health: &str, cause: &str) {
-    eventually(&format!("the report says {health} because of {cause}"), || {
+    eventually(&format!("the report shows {health} because of {cause}"), || {
         let worst = json(cluster, "admin container report")["worst"][0].clone();
         (worst["health"] == health && worst["cause"] == cause).then_some(())
     });
@@ -81,7 +87,7 @@ fn wait_for_report(cluster: &Cluster, health: &str, cause: &str) {
 #[test]
 fn rolled_back_copies_are_merged_and_a_rollback_of_all_is_reported() {
     let (mut cluster, roles) = (start(3, "THREE"), ["dn1", "dn2", "dn3"]);
-    // One writer uses one grant, and so one container.
+    // A single writer uses one grant, and therefore one container.
     let load = "-b data -s 20KiB -n 40";
     put(&cluster, 1);
     roles.iter().for_each(|role| snapshot(&mut cluster, role, "early"));

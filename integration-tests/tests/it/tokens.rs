@@ -1,4 +1,4 @@
-//! Delegation tokens, from the command line and with Hadoop's own client (`TokensTest` in java/contract).
+//! Tests delegation tokens from the command line and with Hadoop's Java client (`TokensTest` in java/contract).
 
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
@@ -9,7 +9,7 @@ fn start(setting: &str) -> Cluster {
     Cluster::start(Options { set: vec![setting.into()], ..Options::default() })
 }
 
-/// The tests in Java that are meant for a cluster of this `mode`.
+/// Returns a command that runs the Java tests for a cluster in the given `mode`.
 fn java(cluster: &Cluster, mode: &str) -> Command {
     let mut command = Command::new(root().join("scripts/hadoop-contract.sh"));
     command.args([cluster.variable("OZONE_HDFS_URI"), "Tokens"]).envs(cluster.environment());
