@@ -1,4 +1,5 @@
-//! `ozone tenant`: users with S3 buckets in a volume of their own. The words are Apache Ozone's.
+//! `ozone tenant`: manages tenants, whose users have their S3 buckets in the tenant's own volume. The command names are
+//! those of Apache Ozone.
 
 use std::process::ExitCode;
 
@@ -15,7 +16,7 @@ use crate::s3::{identity, show_secret};
 use crate::sh::list::Pages;
 use crate::sh::volume;
 
-/// What the parser knows about `ozone tenant`.
+/// The arguments of `ozone tenant`.
 #[derive(Args, Debug)]
 pub struct Tenant {
     #[command(subcommand)]
@@ -28,90 +29,94 @@ pub struct Tenant {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Makes a tenant with a volume of its name; `ozone sh volume setquota` limits what it may hold
+    /// Create a tenant and a volume with the same name
+    ///
+    /// To limit the tenant's storage, set a quota on its volume with `ozone sh volume setquota`.
     Create {
-        /// Its name
+        /// Name of the tenant and of its volume
         tenant: String,
-        /// Where the volume is there already: what is in it becomes the tenant's
+        /// If the volume already exists, assign it and its buckets to the tenant
         #[arg(short, long)]
         force: bool,
     },
-    /// Lists tenants
+    /// List all tenants
     #[command(visible_alias = "ls")]
     List,
-    /// Deletes a tenant that has no users any more; its volume stays
+    /// Delete a tenant that has no users, and keep its volume
     Delete {
-        /// Its name
+        /// Name of the tenant
         tenant: String,
     },
-    /// Manages its users
+    /// Manage the users of tenants
     #[command(subcommand)]
     User(User),
 }
 
 #[derive(Subcommand, Debug)]
 enum User {
-    /// Makes a user one of a tenant's, and shows the access key and secret
+    /// Add a user to a tenant, and print the new S3 credentials as shell `export` commands
     Assign {
-        /// Who
+        /// Name of the user
         user: String,
-        /// To which
+        /// Name of the tenant
         #[arg(short, long)]
         tenant: String,
     },
-    /// Takes a user, whom nothing is left of, out of a tenant; buckets stay
+    /// Remove a user and their credentials from a tenant, and keep their buckets
     Revoke {
-        /// The access key, such as 'acme$bob'
+        /// Access ID of the user, as 'TENANT$USER' (quote it in a shell)
         access_id: String,
     },
-    /// Shows a user's secret; makes one where there is none
+    /// Print a tenant user's S3 secret, creating one if none exists
     #[command(name = "getsecret", visible_alias = "get-secret")]
     GetSecret {
-        /// The access key
+        /// Access ID of the user, as 'TENANT$USER' (quote it in a shell)
         access_id: String,
-        /// Print lines for a shell
+        /// Print the credentials as shell `export` commands
         #[arg(short, long, conflicts_with = "json")]
         export: bool,
     },
-    /// Gives a user another secret
+    /// Replace a tenant user's S3 secret
     #[command(name = "setsecret", visible_alias = "set-secret")]
     SetSecret {
-        /// The access key
+        /// Access ID of the user, as 'TENANT$USER' (quote it in a shell)
         access_id: String,
-        /// At least 8 characters
+        /// New secret: 8 to 128 printable ASCII characters, without spaces
         #[arg(short, long)]
         secret: String,
     },
-    /// Lets a user assign others, and do what owners may with the tenant's buckets
+    /// Make a user an admin of their tenant
+    ///
+    /// A tenant admin can add users to the tenant, and has the owner's permissions on all of the tenant's buckets.
     #[command(name = "assignadmin", visible_alias = "assign-admin")]
     AssignAdmin {
-        /// The access key
+        /// Access ID of the user, as 'TENANT$USER' (quote it in a shell)
         access_id: String,
-        /// And assign admins, too
+        /// Also allow the user to assign other admins
         #[arg(short, long)]
         delegated: bool,
-        /// Taken for Ozone's scripts: the access key says it
+        /// Ignored, because the access ID names the tenant; accepted for compatibility with Apache Ozone
         #[arg(short, long, hide = true)]
         tenant: Option<String>,
     },
-    /// Takes that back
+    /// Remove a user's admin role in their tenant
     #[command(name = "revokeadmin", visible_alias = "revoke-admin")]
     RevokeAdmin {
-        /// The access key
+        /// Access ID of the user, as 'TENANT$USER' (quote it in a shell)
         access_id: String,
-        /// Taken for Ozone's scripts
+        /// Ignored, because the access ID names the tenant; accepted for compatibility with Apache Ozone
         #[arg(short, long, hide = true)]
         tenant: Option<String>,
     },
-    /// Lists a tenant's users
+    /// List the users of a tenant
     #[command(visible_alias = "ls")]
     List {
-        /// Of which
+        /// Name of the tenant
         tenant: String,
     },
-    /// Shows to which tenants a user belongs
+    /// Show the tenants that a user belongs to
     Info {
-        /// Without a tenant's name
+        /// Name of the user, without the 'TENANT$' prefix
         user: String,
     },
 }
@@ -129,11 +134,11 @@ impl Tenant {
                     }
                     made => drop(made?),
                 }
-                Ok(output.line(format_args!("tenant {tenant} is made, with the volume /{tenant}"))?)
+                Ok(output.line(format_args!("tenant {tenant} created with volume /{tenant}"))?)
             }),
             Command::Delete { tenant } => cluster.run(Needs::Om, None, async |at| {
                 set_tenant(&at, &tenant, false).await?;
-                Ok(output.line(format_args!("tenant {tenant} is deleted; the volume /{tenant} is still there"))?)
+                Ok(output.line(format_args!("tenant {tenant} deleted; volume /{tenant} was kept"))?)
             }),
             Command::List => cluster.run(Needs::Om, None, async |at| {
                 let names: Vec<String> = tenants(&at).await?;
@@ -169,10 +174,10 @@ async fn set_tenant(at: &Connection, name: &str, is_tenant: bool) -> Result<()> 
     Ok(())
 }
 
-/// Tenant and user of an access key.
+/// Splits an access ID into tenant and user.
 fn split(access_id: &str) -> Result<(String, String)> {
     let both = access_id.split_once('$').map(|(tenant, user)| (tenant.to_owned(), user.to_owned()));
-    both.ok_or_else(|| Usage(format!("`{access_id}`: a tenant's access key is needed, such as 'acme$bob'")).into())
+    both.ok_or_else(|| Usage(format!("invalid access ID `{access_id}`: expected 'TENANT$USER'")).into())
 }
 
 impl User {
@@ -189,7 +194,7 @@ impl User {
         match self {
             Self::Assign { user, tenant } => {
                 let made = ask(&format!("{tenant}${user}"), TenantUserChange::AssignUser, String::new())?;
-                // As Ozone does: the lines can be given to a shell.
+                // Print `export` commands, as Apache Ozone does.
                 show_secret(output, &made, true)
             }
             Self::GetSecret { access_id, export } => {
@@ -198,14 +203,14 @@ impl User {
             Self::SetSecret { access_id, secret } => {
                 show_secret(output, &ask(&access_id, TenantUserChange::SetTenantSecret, secret)?, false)
             }
-            Self::Revoke { access_id } => done(&access_id, TenantUserChange::RevokeUser, "is revoked"),
+            Self::Revoke { access_id } => done(&access_id, TenantUserChange::RevokeUser, "revoked"),
             Self::AssignAdmin { access_id, delegated, tenant: _ } => {
                 let change =
                     if delegated { TenantUserChange::AssignDelegatedAdmin } else { TenantUserChange::AssignAdmin };
-                done(&access_id, change, "is an admin of the tenant")
+                done(&access_id, change, "is now a tenant admin")
             }
             Self::RevokeAdmin { access_id, tenant: _ } => {
-                done(&access_id, TenantUserChange::RevokeAdmin, "is no admin of the tenant any more")
+                done(&access_id, TenantUserChange::RevokeAdmin, "is no longer a tenant admin")
             }
             Self::List { tenant } => cluster.run(Needs::Om, None, async |at| {
                 let prefix = format!("{tenant}$");
@@ -222,7 +227,7 @@ impl User {
                     found.extend(page.entries.into_iter().filter(is_user));
                 }
                 if found.is_empty() {
-                    let text = format!("user `{user}` belongs to no tenant");
+                    let text = format!("user `{user}` does not belong to any tenant");
                     return Err(Error::new(ErrorCode::EntityNotFound, text).into());
                 }
                 Ok(show(output, found)?)
@@ -231,7 +236,7 @@ impl User {
     }
 }
 
-/// A tenant's user as JSON has it; the names are Ozone's.
+/// The JSON output for a tenant's user. The field names are Apache Ozone's.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Assigned {

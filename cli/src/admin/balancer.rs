@@ -1,4 +1,4 @@
-//! `ozone admin containerbalancer`.
+//! `ozone admin containerbalancer`: starts, stops and inspects the container balancer.
 
 use anyhow::Result;
 use clap::Subcommand;
@@ -11,21 +11,22 @@ use serde::Serialize;
 use crate::connect::{ClusterArgs, Needs};
 use crate::render::{self, Column, Output};
 
-/// Operations on the balance between datanodes.
+/// The subcommands of `ozone admin containerbalancer`.
 #[derive(Clone, Copy, Subcommand, Debug)]
 pub enum Command {
-    /// Has replicas moved from datanodes that are fuller than others
+    /// Start moving replicas from fuller to emptier datanodes
     Start {
-        /// By how much of its disks a datanode must be fuller than the mean [default: `scm.balancer_threshold`]
+        /// Percentage points (1 to 100) by which a datanode's disk usage must exceed the cluster mean for replicas to
+        /// move off it [default: `scm.balancer_threshold`]
         #[arg(short, long, value_name = "PERCENT")]
         threshold: Option<f64>,
-        /// Show which moves would begin now, and change nothing
+        /// Show the moves that would start now, without starting them
         #[arg(long)]
         dry_run: bool,
     },
-    /// Begins no more moves; those under way end
+    /// Stop the balancer, and let moves in progress finish
     Stop,
-    /// Says whether replicas are moved, and how full datanodes are
+    /// Show the balancer's state, its moves in progress and the disk usage of datanodes
     Status,
 }
 
@@ -66,7 +67,7 @@ fn part(percent: f64) -> f64 {
 
 fn held_up(found: &ContainerBalancerReport) -> &'static str {
     match found.replication_stopped {
-        true => "Nothing is moved until the ReplicationManager runs.\n",
+        true => "No replicas will move until the ReplicationManager is started.\n",
         false => "",
     }
 }
@@ -105,7 +106,7 @@ fn place(node: &Option<NodeAddress>) -> String {
     node.as_ref().map_or_else(|| "-".into(), |address| format!("{}:{}", address.host, address.data_port))
 }
 
-/// The balancer as JSON has it; parts of disks are from 0 to 1.
+/// The JSON output for the balancer's status. The threshold and disk usages are fractions from 0 to 1.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Status {
@@ -116,11 +117,11 @@ struct Status {
     fullest: f64,
     mean: f64,
     emptiest: f64,
-    /// Replicas since the SCM's leader leads, and their bytes.
+    /// Number of replicas moved since the current SCM leader was elected. `moved_bytes` is their total size.
     moved: u64,
     moved_bytes: u64,
     moving: Vec<Move>,
-    /// Of a dry run.
+    /// The moves that a dry run would start.
     planned: Vec<Move>,
 }
 
@@ -181,12 +182,16 @@ mod tests {
             ..Default::default()
         };
         let moves = "CONTAINER  BYTES  FROM  TO\n        7    500  h:1   h:2\n";
-        let pairs = "threshold        10.0 %\ndatanodes        4\nfullest          75.0 %\nmean             56.2 %\nemptiest         50.0 %\n";
+        let pairs = "threshold        10.0 %\ndatanodes        4\nfullest          75.0 %\n\
+                     mean             56.2 %\nemptiest         50.0 %\n";
         let counts = "moves under way  1\nmoved so far     3 replicas, 2.00 KiB\n";
         assert_eq!(describe(&found), format!("ContainerBalancer is Running.\n{pairs}{counts}\n{moves}"));
         assert_eq!(describe_plan(&found), "Nothing would be moved now.\n");
         (found.planned, found.replication_stopped) = (vec![moved], true);
-        assert_eq!(describe_plan(&found), format!("Nothing is moved until the ReplicationManager runs.\n{moves}"));
+        assert_eq!(
+            describe_plan(&found),
+            format!("No replicas will move until the ReplicationManager is started.\n{moves}")
+        );
         let json = serde_json::to_value(Status::from(&found)).unwrap();
         assert_eq!((&json["threshold"], &json["planned"][0]["containerID"]), (&0.1.into(), &7.into()));
     }

@@ -1,4 +1,4 @@
-//! `ozone admin container`.
+//! `ozone admin container`: lists, inspects, closes and reconciles containers.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -19,108 +19,114 @@ use crate::connect::{ClusterArgs, Connection, Needs};
 use crate::exit::Usage;
 use crate::render::{self, Column, JsonList, Output};
 
-/// Operations on containers.
+/// The subcommands of `ozone admin container`.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Lists containers
+    /// List containers in order of ID
     List(ListArgs),
     /// Count containers by state and by health, and list the least healthy ones
     Report,
-    /// Describes containers and their replicas
+    /// Show the details and replicas of containers
     Info {
-        /// Numbers of containers
+        /// IDs of the containers, such as 42
         #[arg(required = true, value_parser = container_id)]
         containers: Vec<ContainerId>,
     },
-    /// Stop reporting blocks that are lost for good; an empty container is then deleted, with replicas that return later
+    /// Accept the permanent loss of a container's missing blocks, and stop reporting them
+    ///
+    /// If the container has no blocks left, the SCM deletes it, including any replicas that come back later.
     AcceptLoss {
-        /// Confirm that the missing blocks will not come back
+        /// Confirm that the missing blocks cannot be recovered
         #[arg(long, required = true)]
         yes: bool,
-        /// Numbers of containers
+        /// IDs of the containers, such as 42
         #[arg(required = true, value_parser = container_id)]
         containers: Vec<ContainerId>,
     },
-    /// Merge the blocks and deletes of a container's replicas now; the SCM does this by itself when they differ
+    /// Synchronize blocks and deletes between a container's replicas now
+    ///
+    /// The SCM also does this automatically when it finds that replicas differ.
     Reconcile {
-        /// Change nothing: show whether replicas are alike
+        /// Only show whether the replicas match
         #[arg(long)]
         status: bool,
-        /// Numbers of containers
+        /// IDs of the containers, such as 42
         #[arg(required = true, value_parser = container_id)]
         containers: Vec<ContainerId>,
     },
-    /// Has containers take no more blocks: they are CLOSED once all their replicas are
+    /// Close containers, so that they accept no new blocks
+    ///
+    /// A container is CLOSING until all of its replicas are closed, and then becomes CLOSED.
     Close {
-        /// Numbers of containers
+        /// IDs of the containers, such as 42
         #[arg(required = true, value_parser = container_id)]
         containers: Vec<ContainerId>,
     },
-    /// Containers are opened as keys need them: says so to scripts that ask Ozone
+    /// Not supported, because the SCM creates containers on demand
     #[command(hide = true)]
     Create(Ignored),
 }
 
-/// Which containers to list.
+/// The arguments of `ozone admin container list`.
 #[derive(Args, Debug)]
 pub struct ListArgs {
-    /// Only those behind this one
+    /// List only containers with an ID greater than this
     #[arg(short, long, value_name = "ID", default_value_t = 0)]
     start: u64,
-    /// At most so many
+    /// Maximum number of containers to list
     #[arg(short, long, visible_alias = "length", value_name = "COUNT", default_value_t = 20,
           value_parser = clap::value_parser!(u64).range(1..))]
     count: u64,
-    /// Everything, however long
+    /// List all containers, without a limit
     #[arg(short, long, conflicts_with = "count")]
     all: bool,
-    /// Only those of this state
+    /// List only containers in this state
     #[arg(long, value_enum, ignore_case = true)]
     state: Option<State>,
     #[command(flatten)]
     of: Of,
 }
 
-/// Containers of some replications.
+/// Options that filter containers by replication.
 #[derive(Args, Default, Debug)]
 pub struct Of {
-    /// Only those that are replicated (RATIS), or erasure-coded (EC)
+    /// Filter by replication type: RATIS (replicated) or EC (erasure-coded)
     #[arg(short = 't', long = "type", value_name = "TYPE")]
     kind: Option<String>,
-    /// Only those of this replication: ONE, THREE, rs-6-3-1024k
+    /// Filter by replication: ONE, THREE or an erasure code such as rs-6-3-1024k
     #[arg(short, long, visible_alias = "factor")]
     replication: Option<String>,
 }
 
-/// State of a container.
+/// The state of a container.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum State {
-    /// Takes blocks
+    /// Accepts new blocks
     #[value(name = "OPEN")]
     Open,
-    /// Takes no new blocks
+    /// Accepts no new blocks, and waits for its replicas to close
     #[value(name = "CLOSING")]
     Closing,
-    /// None ever is: for scripts that ask Ozone
+    /// Never occurs; accepted for compatibility with Apache Ozone
     #[value(name = "QUASI_CLOSED")]
     QuasiClosed,
-    /// Never changes but by deletes
+    /// Immutable, except that blocks can be deleted
     #[value(name = "CLOSED")]
     Closed,
-    /// Its replicas are being removed
+    /// Its replicas are being deleted
     #[value(name = "DELETING")]
     Deleting,
-    /// Gone
+    /// All replicas are deleted
     #[value(name = "DELETED")]
     Deleted,
-    /// None ever is: replicas are, containers not
+    /// Never occurs for containers; accepted for compatibility with Apache Ozone
     #[value(name = "RECOVERING")]
     Recovering,
 }
 
 fn container_id(text: &str) -> Result<ContainerId, String> {
     let id = text.trim_start_matches('#').parse().ok().and_then(ContainerId::new);
-    id.ok_or_else(|| "containers are numbered from 1".into())
+    id.ok_or_else(|| "expected a container ID; containers are numbered from 1".into())
 }
 
 impl Command {
@@ -129,8 +135,7 @@ impl Command {
         cluster.run(Needs::Scm, None, async |at| match self {
             Self::List(args) => list(&at, output, &args).await,
             Self::Create(_) => {
-                let text =
-                    "containers are opened as keys need them; `container list --state OPEN` shows those there are";
+                let text = "the SCM creates containers on demand; `container list --state OPEN` lists the open ones";
                 Err(Usage(text.into()).into())
             }
             Self::Reconcile { status: true, containers } => compare(&at, output, &containers).await,
@@ -139,7 +144,7 @@ impl Command {
                 at.client.scm()?.reconcile_containers(&at.context(), request).await?;
                 for id in containers {
                     output.line(format_args!(
-                        "reconciliation of container {id} was begun: `reconcile --status` shows how it is"
+                        "reconciliation of container {id} started; check it with `reconcile --status`"
                     ))?;
                 }
                 Ok(())
@@ -148,7 +153,7 @@ impl Command {
                 let request = AcceptContainerLoss { containers: containers.iter().map(|id| id.get()).collect() };
                 at.client.scm()?.accept_container_loss(&at.context(), request).await?;
                 for id in containers {
-                    output.line(format_args!("the remaining blocks of container {id} now count as complete"))?;
+                    output.line(format_args!("loss accepted: container {id} now counts as complete"))?;
                 }
                 Ok(())
             }
@@ -164,7 +169,7 @@ impl Command {
     }
 }
 
-/// Whether the replicas of a container are alike, as JSON has it.
+/// The JSON output of `reconcile --status` for one container.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Alike {
@@ -196,17 +201,18 @@ async fn compare(at: &Connection, output: Output, ids: &[ContainerId]) -> Result
     })?)
 }
 
-/// Copies have one digest once they are closed; of shards, whose bytes differ, the numbers of blocks have to agree.
+/// Returns whether a container's replicas match. Closed full replicas must have the same digest. Erasure-coded shards
+/// hold different bytes, so only their block counts are compared.
 fn are_alike(container: &ContainerInfo) -> bool {
     let members = || container.replicas.iter().filter(|replica| replica.member);
     let is_coded = members().any(|replica| replica.shard > 0);
     let mut pairs = members().zip(members().skip(1));
-    // Of those that were not heard of nobody knows.
+    // A member datanode that has not reported its replica counts as a mismatch.
     members().count() == container.members.len()
         && pairs.all(|(one, other)| if is_coded { one.blocks == other.blocks } else { one.digest == other.digest })
 }
 
-/// A page of containers: those behind `after`.
+/// Fetches one page of the containers whose ID is greater than `after`.
 pub(super) async fn page(
     at: &Connection,
     after: u64,
@@ -241,7 +247,7 @@ async fn list(at: &Connection, output: Output, args: &ListArgs) -> Result<()> {
             }
         } else {
             let text = summary(&page.containers);
-            // Headings once.
+            // Print the header row only for the first page.
             let rows = if first { text.as_str() } else { text.split_once('\n').map_or("", |(_, rows)| rows) };
             out.write_all(rows.as_bytes())?;
         }
@@ -252,12 +258,12 @@ async fn list(at: &Connection, output: Output, args: &ListArgs) -> Result<()> {
     }
     out.flush()?;
     if more {
-        eprintln!("there is more: use --all, or go on with --start {after}");
+        eprintln!("output truncated: use --all, or continue with --start {after}");
     }
     Ok(())
 }
 
-/// Health of containers, as JSON has it.
+/// The JSON output of `ozone admin container report`.
 #[derive(Serialize)]
 struct Report {
     stats: BTreeMap<&'static str, u64>,
@@ -277,7 +283,8 @@ struct Unwell {
     cause: String,
 }
 
-/// Counts containers by state and by health. OPEN and CLOSING ones have a health only if it is not HEALTHY.
+/// Counts containers by state and by health. OPEN and CLOSING containers count toward a health only if they are not
+/// healthy.
 pub(super) fn stats(found: &ReplicationReport) -> [(&'static str, u64); 11] {
     let closed = found.healthy + found.under_replicated + found.over_replicated + found.missing + found.unhealthy;
     [
@@ -295,7 +302,7 @@ pub(super) fn stats(found: &ReplicationReport) -> [(&'static str, u64); 11] {
     ]
 }
 
-/// The same for people, and what is on its way.
+/// Formats the counts of [`stats`] and the number of replication tasks in progress as text.
 pub(super) fn counts(found: &ReplicationReport) -> String {
     let copying = ("copies on their way", found.copying.to_string());
     let moving = ("of these to a better place", found.moving.to_string());
@@ -332,7 +339,7 @@ async fn info(at: &Connection, output: Output, ids: &[ContainerId]) -> Result<()
     let found = at.client.scm()?.get_containers(&at.context(), request).await?.containers;
     for id in ids {
         if !found.iter().any(|container| container.id == id.get()) {
-            return Err(Error::new(ErrorCode::ContainerNotFound, format!("there is no container {id}")).into());
+            return Err(Error::new(ErrorCode::ContainerNotFound, format!("container {id} not found")).into());
         }
     }
     let json: Vec<_> = found.iter().map(Container::from).collect();
@@ -429,7 +436,7 @@ fn uuid(bytes: &[u8]) -> String {
     DatanodeId::from_slice(bytes).map_or_else(|_| hex::encode(bytes), |id| id.to_string())
 }
 
-/// A container as JSON has it; the names are Ozone's where it has the thing.
+/// The JSON output for a container. Fields that Apache Ozone also has use its names.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Container {
@@ -442,7 +449,7 @@ struct Container {
     reserved_bytes: u64,
     number_of_blocks: u64,
     opened: String,
-    /// The container that has its blocks by now.
+    /// The erasure-coded container into which this container's blocks were packed.
     #[serde(skip_serializing_if = "Option::is_none")]
     packed_in: Option<u64>,
     members: Vec<String>,
@@ -530,16 +537,16 @@ mod tests {
             "{text}"
         );
         assert!(rows[1].contains("h:2") && rows[1].contains("not reported"), "{text}");
-        assert!(!are_alike(&container), "of the other nobody knows");
+        assert!(!are_alike(&container), "an unreported replica is a mismatch");
         let other = ReplicaInfo { blocks: 1, ..container.replicas[0].clone() };
         let two = |first: ReplicaInfo, other| ContainerInfo {
             replicas: vec![first, other],
             members: container.members.clone(),
             ..Default::default()
         };
-        assert!(are_alike(&two(container.replicas[0].clone(), other.clone())), "by digest");
+        assert!(are_alike(&two(container.replicas[0].clone(), other.clone())), "full replicas are compared by digest");
         let shard = ReplicaInfo { shard: 1, ..container.replicas[0].clone() };
-        assert!(!are_alike(&two(shard, other)), "of shards by blocks");
+        assert!(!are_alike(&two(shard, other)), "shards are compared by block count");
         assert!(summary(std::slice::from_ref(&container)).lines().nth(1).unwrap().contains(" 1/2"));
         let json = serde_json::to_value(Container::from(&container)).unwrap();
         assert_eq!((json["containerID"].as_u64(), json["replicas"][0]["member"].as_bool()), (Some(7), Some(true)));

@@ -1,20 +1,21 @@
-//! Members of a group of managers: `ozone admin om|scm roles`, `transfer`, `decommission`.
+//! The subcommands that `ozone admin om` and `ozone admin scm` share, which manage the group's members, leadership,
+//! time and upgrades.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail};
 use clap::Subcommand;
-use ozone_client::proto::consensus::v1::group_command::Command as Wire;
+use ozone_client::proto::consensus::v1::group_command::Command as GroupRequest;
 use ozone_client::proto::consensus::v1::{Empty, Group, GroupCommand, Member};
 use serde::Serialize;
 
 use super::time;
 use crate::render::{self, Column, Output};
 
-/// How long a transfer of leadership may take.
+/// Maximum time to wait for a leadership transfer.
 const TRANSFER_MAX: Duration = Duration::from_secs(10);
 
-/// Operations on a group.
+/// The subcommands that apply to both the OM group and the SCM group.
 #[derive(Subcommand, Debug)]
 pub enum Command {
     /// List the members of the group with their roles and health
@@ -24,9 +25,9 @@ pub enum Command {
         #[command(subcommand)]
         command: Option<time::Command>,
     },
-    /// Hands leadership to another member
+    /// Transfer leadership to another member of the group
     Transfer {
-        /// To this member: its id or address
+        /// ID or address (HOST:PORT) of the new leader, as listed by `roles`
         #[arg(
             short = 'n',
             long = "newLeaderId",
@@ -35,25 +36,29 @@ pub enum Command {
             required_unless_present = "random"
         )]
         to: Option<String>,
-        /// To any other one
+        /// Choose the new leader automatically: the reachable voter with the most recent log
         #[arg(short, long)]
         random: bool,
     },
-    /// Puts the latest format of rows in force, once every member runs the new version: there is no way back to the old one
+    /// Finalize an upgrade by enabling the newest storage format
+    ///
+    /// Run this after every member runs the new version. Afterwards, the group cannot be downgraded.
     #[command(name = "finalizeupgrade")]
     Finalize,
-    /// Takes a member out of the group; its folder is of no use afterwards
+    /// Remove a member from the group permanently
+    ///
+    /// If the member is the leader, leadership is transferred first. The member's data directory cannot be reused.
     Decommission {
-        /// Its id or address
+        /// ID or address (HOST:PORT) of the member, as listed by `roles`
         #[arg(long = "nodeid", value_name = "MEMBER")]
         member: String,
     },
 }
 
-/// Runs a command; `ask` carries it to the group.
+/// Runs a subcommand, using `send` to deliver requests to the group.
 pub async fn run(command: Command, output: Output, ask: impl AsyncFn(GroupCommand) -> Result<Group>) -> Result<()> {
     let ask = async |command| ask(GroupCommand { command: Some(command) }).await;
-    let mut group = ask(Wire::Describe(Empty {})).await?;
+    let mut group = ask(GroupRequest::Describe(Empty {})).await?;
     match command {
         Command::Roles => {}
         Command::Time { command } => {
@@ -62,54 +67,58 @@ pub async fn run(command: Command, output: Output, ask: impl AsyncFn(GroupComman
             }
             return time::show(&group, output);
         }
-        Command::Finalize => group = ask(Wire::Finalize(Empty {})).await?,
+        Command::Finalize => group = ask(GroupRequest::Finalize(Empty {})).await?,
         Command::Transfer { to: Some(to), .. } => group = transfer(&ask, find(&group, &to)?).await?,
         Command::Transfer { to: None, .. } => group = transfer(&ask, successor(&group)?).await?,
         Command::Decommission { member } => {
             let member = find(&group, &member)?;
             if group.members.iter().any(|other| other.id == member && other.leader) {
-                // It could not tell how its own removal went.
+                // Transfer leadership first, because a leader cannot report the outcome of its own removal.
                 let next = successor(&group)?;
                 transfer(&ask, next).await?;
             }
-            group = ask(Wire::Remove(member)).await?;
+            group = ask(GroupRequest::Remove(member)).await?;
         }
     }
     Ok(output.show(&Shown::of(&group), || describe(&group))?)
 }
 
-/// The voter that has most of the log: it takes over soonest.
+/// Chooses the next leader: the reachable voter with the longest log, which can take over soonest.
 fn successor(group: &Group) -> Result<u64> {
     let others = group.members.iter().filter(|member| member.voter && !member.leader);
     let next = others.max_by_key(|member| (member.health != "UNREACHABLE", member.matched));
     Ok(next.ok_or_else(|| anyhow!("the group has no other voter"))?.id)
 }
 
-/// Hands leadership over, and waits until the group says so itself.
-async fn transfer(ask: &impl AsyncFn(Wire) -> Result<Group>, to: u64) -> Result<Group> {
-    let mut group = ask(Wire::Transfer(to)).await?;
+/// Transfers leadership to member `to`, and waits until the group reports that member as its leader.
+async fn transfer(ask: &impl AsyncFn(GroupRequest) -> Result<Group>, to: u64) -> Result<Group> {
+    let mut group = ask(GroupRequest::Transfer(to)).await?;
     let asked = Instant::now();
     while !group.members.iter().any(|member| member.id == to && member.leader) {
         if asked.elapsed() > TRANSFER_MAX {
-            bail!("member {} does not lead after {} s: ask for `roles`", id(to), TRANSFER_MAX.as_secs());
+            bail!(
+                "leadership transfer to {} timed out after {} s; check `roles`",
+                format_hex(to),
+                TRANSFER_MAX.as_secs()
+            );
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
-        group = ask(Wire::Describe(Empty {})).await?;
+        group = ask(GroupRequest::Describe(Empty {})).await?;
     }
     Ok(group)
 }
 
-/// A member by id or address.
+/// Returns the ID of the member whose ID or address is `name`.
 fn find(group: &Group, name: &str) -> Result<u64> {
-    let is = |member: &&Member| member.address == name || id(member.id) == name.to_ascii_lowercase();
+    let is = |member: &&Member| member.address == name || format_hex(member.id) == name.to_ascii_lowercase();
     match group.members.iter().find(is) {
         Some(member) => Ok(member.id),
-        None => bail!("`{name}` is no member of the group: `roles` lists their ids and addresses"),
+        None => bail!("member `{name}` not found; `roles` lists the members' IDs and addresses"),
     }
 }
 
-fn id(id: u64) -> String {
-    format!("{id:016x}")
+fn format_hex(value: u64) -> String {
+    format!("{value:016x}")
 }
 
 const fn role(member: &Member) -> &'static str {
@@ -132,23 +141,23 @@ fn describe(group: &Group) -> String {
     let rows = group.members.iter().map(|member| {
         let has = member.matched.or(member.applied).filter(|_| member.health != "UNREACHABLE");
         let behind = has.map_or("?".to_owned(), |has| last.saturating_sub(has).to_string());
-        vec![id(member.id), member.address.clone(), role(member).to_owned(), behind, member.health.clone()]
+        vec![format_hex(member.id), member.address.clone(), role(member).to_owned(), behind, member.health.clone()]
     });
     let upgrade = match group.layout_known > group.layout {
-        true => "; an upgrade waits for `finalizeupgrade`",
+        true => "; run `finalizeupgrade` to finish the upgrade",
         false => "",
     };
     let problems: String = group.problems.iter().map(|problem| format!("Warning: {problem}\n")).collect();
     format!("{}Layout {}{upgrade}.\n{problems}", render::table(&columns, rows), group.layout)
 }
 
-/// A group, as JSON has it.
+/// The JSON output for a group.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Shown<'a> {
     term: u64,
     last: u64,
-    /// Of the member that answered; two members that applied as much have the same digest.
+    /// The applied log index of the member that responded. Members with the same applied index have the same digest.
     applied: u64,
     digest: String,
     layout: u32,
@@ -170,14 +179,14 @@ struct ShownMember<'a> {
 impl<'a> Shown<'a> {
     fn of(group: &'a Group) -> Self {
         let member = |member: &'a Member| ShownMember {
-            id: id(member.id),
+            id: format_hex(member.id),
             address: &member.address,
             role: role(member),
             matched: member.matched,
             health: &member.health,
             applied: member.applied,
         };
-        let digest = id(group.digest);
+        let digest = format_hex(group.digest);
         let members = group.members.iter().map(member).collect();
         let Group { term, last, applied, layout, layout_known, .. } = *group;
         Self { term, last, applied, digest, layout, layout_known, members, problems: &group.problems }

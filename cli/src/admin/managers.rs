@@ -1,4 +1,4 @@
-//! `ozone admin om` and `ozone admin scm`: the groups that keep names and containers.
+//! `ozone admin om` and `ozone admin scm`: inspect and manage the two groups of managers.
 
 use anyhow::Result;
 use clap::Subcommand;
@@ -10,31 +10,31 @@ use super::{group, open};
 use crate::connect::{ClusterArgs, Needs};
 use crate::render::{self, Output};
 
-/// Operations on the key-space manager.
+/// The subcommands of `ozone admin om`.
 #[derive(Subcommand, Debug)]
 pub enum Om {
-    /// Shows the group's state, and whether new blocks can be had
+    /// Show the OM group's status and whether it can allocate new blocks
     Status,
-    /// Shows over how many shards buckets are spread
+    /// Show the number of namespace shards, or add a shard
     Shards {
-        /// Adds one first: new buckets use it too, and it can move to a group of its own in a later version
+        /// Add a namespace shard for new buckets; a future release may move shards to separate OM groups
         #[arg(long)]
         add: bool,
     },
-    /// Lists files that are written to, and by whom
+    /// List the files that are open for writing, with their clients
     #[command(name = "list-open-files", visible_alias = "lof")]
     OpenFiles(open::List),
-    /// Leases of open files
+    /// Manage the leases of open files
     #[command(subcommand)]
     Lease(open::Lease),
     #[command(flatten)]
     Group(group::Command),
 }
 
-/// Operations on the container manager.
+/// The subcommands of `ozone admin scm`.
 #[derive(Subcommand, Debug)]
 pub enum Scm {
-    /// Shows the group's state
+    /// Show the SCM group's status
     Status,
     #[command(flatten)]
     Group(group::Command),
@@ -107,14 +107,14 @@ fn cluster_id(bytes: &[u8]) -> String {
     ClusterId::from_slice(bytes).map_or_else(|_| hex::encode(bytes), |id| id.to_string())
 }
 
-/// The shard map, as JSON has it.
+/// The JSON output of `ozone admin om shards`.
 #[derive(Serialize)]
 struct Shards {
     shards: u32,
     version: u64,
 }
 
-/// State of a group, as JSON has it.
+/// The status of a group, which is also its JSON output.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Status {
@@ -143,7 +143,7 @@ impl Status {
         match (self.writable, &self.writable_reason) {
             (Some(true), _) => pairs.push(("Writable", "yes".to_owned())),
             (Some(false), reason) => {
-                pairs.push(("Writable", format!("no: {}", reason.as_deref().unwrap_or("no reason is given"))));
+                pairs.push(("Writable", format!("no: {}", reason.as_deref().unwrap_or("unknown reason"))));
             }
             (None, _) => {}
         }

@@ -1,4 +1,4 @@
-//! `ozone admin`: the state of the cluster, for whoever runs it.
+//! `ozone admin`: commands with which operators inspect and manage the cluster.
 
 mod balancer;
 mod container;
@@ -20,7 +20,7 @@ use clap::{Args, Subcommand};
 use crate::connect::ClusterArgs;
 use crate::render::Output;
 
-/// What the parser knows about `ozone admin`.
+/// The arguments of `ozone admin`.
 #[derive(Args, Debug)]
 pub struct Admin {
     #[command(subcommand)]
@@ -31,7 +31,7 @@ pub struct Admin {
     cluster: ClusterArgs,
 }
 
-/// What a word of Ozone is given that there is no need for here.
+/// Accepts any arguments, for Apache Ozone commands that O3 does not need and only explains.
 #[derive(Args, Debug)]
 pub struct Ignored {
     #[arg(hide = true, trailing_var_arg = true, allow_hyphen_values = true)]
@@ -40,34 +40,36 @@ pub struct Ignored {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Whether new blocks can be had after a start
+    /// Inspect, wait for or exit the SCM's safe mode
+    ///
+    /// The SCM starts in safe mode, and allocates no blocks until enough datanodes have reported.
     #[command(subcommand)]
     Safemode(safemode::Command),
-    /// Datanodes
+    /// List, decommission and maintain datanodes
     #[command(subcommand)]
     Datanode(datanode::Command),
-    /// Shows which datanodes stand in which rack, and share which machine
+    /// Show the rack and machine of each datanode
     #[command(name = "printTopology", visible_alias = "topology")]
     PrintTopology,
-    /// Containers and their replicas
+    /// Inspect, close and reconcile containers
     #[command(subcommand)]
     Container(container::Command),
-    /// Sets of datanodes that take writes together
+    /// List pipelines, the sets of datanodes that host open containers
     #[command(subcommand)]
     Pipeline(pipeline::Command),
-    /// Repair of containers: as many replicas as there should be, where they should be
+    /// Control the replication manager, which repairs missing, surplus and misplaced replicas
     #[command(subcommand, name = "replicationmanager")]
     ReplicationManager(replication::Command),
-    /// Balance between datanodes: replicas move from those that are fuller than others
+    /// Control the container balancer, which moves replicas from fuller to emptier datanodes
     #[command(subcommand, name = "containerbalancer")]
     ContainerBalancer(balancer::Command),
-    /// Inspect or accept a start on older state
+    /// Inspect or accept a rollback, in which a role started on older state
     #[command(subcommand)]
     Rollback(rollback::Command),
-    /// The key-space manager
+    /// Inspect and manage the Ozone Manager (OM) group, which stores the namespace
     #[command(subcommand)]
     Om(managers::Om),
-    /// The container manager
+    /// Inspect and manage the Storage Container Manager (SCM) group, which tracks containers
     #[command(subcommand)]
     Scm(managers::Scm),
 }

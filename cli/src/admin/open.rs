@@ -1,4 +1,4 @@
-//! `ozone admin om list-open-files` and `ozone admin om lease`: files that somebody writes to.
+//! `ozone admin om list-open-files` and `ozone admin om lease`: list open files and recover their leases.
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
@@ -9,29 +9,30 @@ use crate::address::{self, Address};
 use crate::connect::Connection;
 use crate::render::{self, Column, Output};
 
-/// What the parser knows about `list-open-files`.
+/// The arguments of `ozone admin om list-open-files`.
 #[derive(Args, Debug)]
 pub struct List {
-    /// Only of this bucket, such as /volume/bucket
+    /// List only the open files in this bucket, given as /VOLUME/BUCKET
     #[arg(short, long, value_name = "BUCKET", value_parser = address::parser())]
     prefix: Option<Address>,
-    /// At most so many
-    #[arg(short, long, value_name = "COUNT", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    /// Maximum number of files to list (1 to 1000)
+    #[arg(short, long, value_name = "COUNT", default_value_t = 100,
+          value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
 }
 
-/// Operations on leases.
+/// The subcommands of `ozone admin om lease`.
 #[derive(Subcommand, Debug)]
 pub enum Lease {
-    /// Closes a file as it was synced last, whoever has it open
+    /// Revoke the writer's lease and close a file at its last synced length
     Recover {
-        /// Such as /volume/bucket/path
+        /// Path of the file, as /VOLUME/BUCKET/PATH
         #[arg(long, value_parser = address::parser())]
         path: Address,
     },
 }
 
-/// An open file, as JSON has it.
+/// The JSON output for an open file.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct OpenFile {
@@ -72,8 +73,7 @@ impl List {
                 let size = render::bytes(file.data_size);
                 vec![file.client.clone(), file.creation_time.clone(), file.last_renewal.clone(), size, path]
             });
-            let more =
-                if page.truncated { "there is more: ask for one bucket, or with a higher --limit\n" } else { "" };
+            let more = if page.truncated { "output truncated: use --prefix, or a higher --limit\n" } else { "" };
             format!("{}{more}", render::table(&columns, rows))
         })?)
     }
@@ -86,6 +86,6 @@ impl Lease {
         let (bucket, path) = address.key()?;
         let request = om::RecoverLease { bucket: Some(bucket), path: path.to_shared() };
         at.client.recover_lease(&at.context(), request).await?;
-        Ok(output.line(format_args!("{} is closed", render::name(address.to_string().as_bytes())))?)
+        Ok(output.line(format_args!("file {} closed", render::name(address.to_string().as_bytes())))?)
     }
 }

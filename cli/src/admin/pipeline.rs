@@ -1,4 +1,5 @@
-//! `ozone admin pipeline`. Where Ozone keeps a Raft group, here the members of open containers are all there is to a pipeline: it comes and goes with them.
+//! `ozone admin pipeline`. In Apache Ozone a pipeline is a Raft group. In O3 it is only the list of an open container's
+//! member datanodes, so it exists for as long as such a container is open.
 
 use std::collections::BTreeMap;
 
@@ -13,17 +14,17 @@ use crate::connect::{ClusterArgs, Needs};
 use crate::exit::Usage;
 use crate::render::{self, Column, Output};
 
-/// Operations on pipelines.
+/// The subcommands of `ozone admin pipeline`.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Lists the sets of datanodes that open containers are on
+    /// List the sets of datanodes that host open containers
     List(Of),
-    /// Pipelines come and go with containers: says so to scripts that ask Ozone
+    /// Not supported, because pipelines are derived from open containers
     #[command(hide = true, aliases = ["close", "activate", "deactivate"])]
     Create(Ignored),
 }
 
-/// As JSON has it.
+/// A pipeline and its open containers, which is also the JSON output.
 #[derive(PartialEq, Serialize, Debug)]
 #[serde(rename_all = "camelCase")]
 struct Pipeline {
@@ -37,8 +38,8 @@ impl Command {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
         let Self::List(of) = self else {
-            let text = "a pipeline is the datanodes that open containers are on: `container close ID` ends those of a container, \
-                        `datanode maintenance` keeps a datanode out of new ones";
+            let text = "pipelines cannot be managed directly: use `container close ID` to end a container's pipeline, \
+                        or `datanode maintenance` to keep a datanode out of new pipelines";
             return Err(Usage(text.into()).into());
         };
         cluster.run(Needs::Scm, None, async |at| {

@@ -1,4 +1,4 @@
-//! `ozone admin replicationmanager`.
+//! `ozone admin replicationmanager`: starts, stops and inspects the SCM's replication manager.
 
 use std::collections::BTreeMap;
 
@@ -11,14 +11,16 @@ use super::container;
 use crate::connect::{ClusterArgs, Needs};
 use crate::render::Output;
 
-/// Operations on the repair of containers.
+/// The subcommands of `ozone admin replicationmanager`.
 #[derive(Clone, Copy, PartialEq, Eq, Subcommand, Debug)]
 pub enum Command {
-    /// Has containers repaired again
+    /// Start the replication manager, which resumes the repair of containers
     Start,
-    /// Has no replica copied, removed or moved until started again; what is under way may end
+    /// Stop the replication manager
+    ///
+    /// No replica is copied, deleted or moved until you start it again. Tasks in progress may still finish.
     Stop,
-    /// Says whether containers are repaired, and counts closed ones by health
+    /// Show whether the replication manager is running, and count containers by state and health
     Status,
 }
 
@@ -45,13 +47,14 @@ fn describe(found: &ReplicationReport) -> String {
     let state = match found.stopped {
         false => "ReplicationManager is Running.",
         true => {
-            "ReplicationManager is Not Running.\nNo replica is copied, removed or moved; datanodes that are being decommissioned wait."
+            "ReplicationManager is Not Running.\n\
+             No replicas are copied, deleted or moved, and decommissioning is paused."
         }
     };
     format!("{state}\n{}", container::counts(found))
 }
 
-/// The replication manager as JSON has it.
+/// The JSON output for the replication manager's status.
 #[derive(Serialize)]
 struct Status {
     running: bool,
@@ -79,7 +82,7 @@ mod tests {
         found.stopped = true;
         let text = describe(&found);
         assert!(
-            text.starts_with("ReplicationManager is Not Running.\n") && text.contains("decommissioned wait"),
+            text.starts_with("ReplicationManager is Not Running.\n") && text.contains("decommissioning is paused"),
             "{text}"
         );
         let json = serde_json::to_value(Status::from(&found)).unwrap();

@@ -1,4 +1,4 @@
-//! `ozone admin rollback`: roles that started on older state.
+//! `ozone admin rollback`: inspects and accepts rollbacks, in which a role started on older state.
 
 use anyhow::Result;
 use clap::{Subcommand, ValueEnum};
@@ -10,17 +10,17 @@ use crate::confirm::confirm;
 use crate::connect::{ClusterArgs, Connection, Needs};
 use crate::render::{self, Output};
 
-/// Operations on rollbacks.
+/// The subcommands of `ozone admin rollback`.
 #[derive(Subcommand, Debug)]
 pub enum Command {
     /// Show whether the OM, the SCM or datanodes started on older state
     Status,
-    /// Continue with a role's older state, and give up its newer state for good
+    /// Continue with a role's older state, and permanently give up its newer state
     ///
-    /// Use this only if the newer data directories are lost. If they exist, stop the role and start it on them instead:
-    /// that loses nothing. Start all datanodes first, so that their marks are taken into account.
+    /// Use this only if the newer data directories are lost. If they exist, stop the role and start it on them instead,
+    /// which loses nothing. Start all datanodes first, so that their high-water marks are taken into account.
     Accept {
-        /// The role that started on older state
+        /// Role that started on older state
         role: Role,
         /// Do not ask for confirmation
         #[arg(short, long)]
@@ -31,9 +31,9 @@ pub enum Command {
 /// A role whose rollback can be accepted.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// Keys written since the copy are lost, and keys deleted since then reappear but may be unreadable
+    /// Keys written since the older state are lost, and keys deleted since then reappear but may be unreadable
     Om,
-    /// Containers created since the copy are no longer repaired or freed; write their keys again
+    /// Containers created since the older state are no longer repaired or freed; write their keys again
     Scm,
     /// Clear the warning; blocks that no datanode has any more stay unreadable
     Datanodes,
@@ -64,12 +64,12 @@ impl Command {
     }
 }
 
-/// The status as JSON has it.
+/// The rollback status of all roles, which is also the JSON output.
 #[derive(Serialize, Default)]
 #[serde(rename_all = "camelCase")]
 struct Status {
     om_behind: Option<String>,
-    /// Why the OM could not be asked.
+    /// The error, if the OM's status could not be fetched.
     om_error: Option<String>,
     scm_behind: Option<String>,
     unrecorded_containers: u64,

@@ -1,4 +1,4 @@
-//! `ozone admin safemode`.
+//! `ozone admin safemode`: inspects, waits for or exits the SCM's safe mode.
 
 use std::time::Duration;
 
@@ -12,23 +12,25 @@ use tokio::time::Instant;
 use crate::connect::{self, ClusterArgs, Connection, Needs};
 use crate::render::{self, Column, Output};
 
-/// Pause between two looks.
+/// Interval at which `wait` polls the SCM.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
-/// Operations on safe mode.
+/// The subcommands of `ozone admin safemode`.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Says whether the SCM is in safe mode, and what keeps it there
+    /// Show whether the SCM is in safe mode, and which rules keep it there
     Status {
-        /// Show the rules when it is out of safe mode too
+        /// Show the rules even if the SCM has left safe mode
         #[arg(short, long)]
         verbose: bool,
     },
-    /// Ends safe mode, whatever is still missing: blocks are handed out, and containers repaired, by what is known
+    /// Force the SCM out of safe mode
+    ///
+    /// The SCM then allocates blocks and repairs containers, even if some datanodes have not reported yet.
     Exit,
-    /// Waits until the SCM is out of safe mode; fails where that takes too long
+    /// Wait until the SCM leaves safe mode, and fail on timeout
     Wait {
-        /// How long to wait
+        /// Maximum time to wait, such as 90s or 5min
         #[arg(short = 't', long = "wait-timeout", value_name = "TIME", default_value = "30s")]
         limit: TimeSpan,
     },
@@ -50,7 +52,7 @@ impl Command {
                 let reply = wait(&at, connect::deadline(limit)).await?;
                 output.show(&SafeMode::from(&reply), || describe(&reply, false))?;
                 if reply.in_safe_mode {
-                    bail!("still in safe mode after {limit}");
+                    bail!("timed out: the SCM is still in safe mode after {limit}");
                 }
                 Ok(())
             }
@@ -90,7 +92,7 @@ fn describe(reply: &SafeModeReply, verbose: bool) -> String {
     text
 }
 
-/// Safe mode as JSON has it.
+/// The JSON output for the safe mode status.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct SafeMode<'a> {

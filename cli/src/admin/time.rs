@@ -1,39 +1,44 @@
-//! The time of a group of managers: `ozone admin om|scm time`.
+//! `ozone admin om time` and `ozone admin scm time`: show, confirm and repair a group's time.
 
 use anyhow::{Context, Result};
 use clap::Subcommand;
 use ozone_client::proto::consensus::v1::Group;
-use ozone_client::proto::consensus::v1::group_command::Command as Wire;
+use ozone_client::proto::consensus::v1::group_command::Command as GroupRequest;
 use ozone_common::env::Env;
 use ozone_common::time::Utc;
 use serde::Serialize;
 
 use crate::render::{self, Output};
 
-/// Operations on a group's time.
+/// The subcommands of `time`.
 #[derive(Subcommand, Clone, Copy, Debug)]
 pub enum Command {
     /// Show the group's time and each member's clock
     Status,
-    /// Confirm that the clocks are right after a long stop or a jump, so that expiry and lock release resume
+    /// Confirm that the clocks are correct after a long outage or a clock jump
+    ///
+    /// This resumes expiry and the release of object locks.
     Confirm,
-    /// Move a log time that is in the future back to the clocks, with the deadlines that were set from it
+    /// Reset a group time that is in the future to the members' clocks
+    ///
+    /// Deadlines that were derived from the wrong time are moved back too.
     Repair,
 }
 
 impl Command {
-    /// Returns the request for a change. It carries this machine's clock, which must agree with the new time.
-    pub fn request(self) -> Option<Wire> {
+    /// Returns the request for a subcommand that changes the time. The request carries this machine's clock, which must
+    /// agree with the new time.
+    pub fn request(self) -> Option<GroupRequest> {
         let now_ms = Env::system().clock.now_ms();
         match self {
             Self::Status => None,
-            Self::Confirm => Some(Wire::ConfirmTime(now_ms)),
-            Self::Repair => Some(Wire::RepairTime(now_ms)),
+            Self::Confirm => Some(GroupRequest::ConfirmTime(now_ms)),
+            Self::Repair => Some(GroupRequest::RepairTime(now_ms)),
         }
     }
 }
 
-/// A group's time, as JSON has it.
+/// A group's time, which is also the JSON output.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Shown<'a> {
@@ -54,7 +59,7 @@ struct Clock<'a> {
 
 /// Prints a group's time.
 pub fn show(group: &Group, output: Output) -> Result<()> {
-    let time = group.time.as_ref().context("the member that answered runs a release that does not report its time")?;
+    let time = group.time.as_ref().context("the responding member runs a release that does not report its time")?;
     let clocks = group.members.iter().map(|member| Clock { address: &member.address, ahead_ms: member.clock_ahead_ms });
     let shown = Shown {
         state: &time.state,

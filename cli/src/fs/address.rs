@@ -1,8 +1,8 @@
-//! Which path of the cluster an argument names.
+//! Converts the path arguments of `ozone fs`, which may be URIs, to paths in the cluster.
 
 use crate::exit::Usage;
 
-/// `SCHEME://AUTHORITY`, which is empty for a plain path, and what follows it.
+/// Splits an argument into `SCHEME://AUTHORITY`, which is empty for a plain path, and the path.
 pub fn split(address: &str) -> (&str, &str) {
     match address.split_once("://") {
         Some((scheme, rest)) if !scheme.contains('/') => {
@@ -12,7 +12,8 @@ pub fn split(address: &str) -> (&str, &str) {
     }
 }
 
-/// As `/VOLUME/BUCKET/PATH`. `hdfs://` is refused too: only its gateway knows which bucket its `/` is.
+/// Converts an argument to `/VOLUME/BUCKET/PATH`. Rejects `hdfs://` URIs, because only the gateway knows which bucket
+/// is their root.
 pub fn resolve(address: &str) -> Result<String, Usage> {
     let (origin, path) = split(address);
     let Some((scheme, authority)) = origin.split_once("://") else { return Ok(path.to_owned()) };
@@ -24,7 +25,8 @@ pub fn resolve(address: &str) -> Result<String, Usage> {
             Ok(format!("/{volume}/{bucket}{path}"))
         }
         _ => Err(Usage(format!(
-            "`{address}`: /VOLUME/BUCKET/PATH, ofs://HOST/VOLUME/BUCKET/PATH or o3fs://BUCKET.VOLUME/PATH is needed"
+            "invalid path `{address}`: expected /VOLUME/BUCKET/PATH, ofs://HOST/VOLUME/BUCKET/PATH or \
+             o3fs://BUCKET.VOLUME/PATH"
         ))),
     }
 }

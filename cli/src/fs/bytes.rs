@@ -1,4 +1,4 @@
-//! Bytes of files, between the cluster and this machine.
+//! The commands that read or write file data: `touchz`, `put`, `get`, `cat`, `tail`, `checksum` and `cp`.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -14,7 +14,7 @@ use super::list::each;
 use crate::render;
 use crate::sh::file::{Sink, Target, read_ahead};
 
-/// How files are made here.
+/// Returns the options with which these commands create files.
 const fn creation(overwrite: bool) -> Creation {
     Creation { overwrite, mode: 0o644, block_size: 0, only_last: true }
 }
@@ -31,7 +31,7 @@ pub async fn touch(tree: &Tree, paths: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Writes all that a reader gives as one file.
+/// Uploads everything that `from` yields as one file.
 async fn store(tree: &Tree, from: impl io::Read + Send + 'static, to: &Place, force: bool) -> Result<()> {
     let mut writer = tree.fs.begin(&tree.context(), to, creation(force)).await?;
     let mut pieces = read_ahead(from);
@@ -55,7 +55,8 @@ pub async fn put(tree: &Tree, from: &[PathBuf], to: &str, force: bool) -> Result
     Ok(())
 }
 
-/// The name as it was given, also of a symbolic link. Only a path without one, such as `.`, is resolved.
+/// Returns the last component of a local path, without following a symbolic link. Only a path that has no such
+/// component, such as `.`, is canonicalized first.
 fn local_name(path: &Path) -> io::Result<Vec<u8>> {
     let named = if path.file_name().is_some() { path.to_owned() } else { path.canonicalize()? };
     Ok(named.file_name().unwrap_or_default().as_encoded_bytes().to_vec())
@@ -78,7 +79,7 @@ async fn put_one(tree: &Tree, from: &Path, to: &Place, force: bool) -> Result<()
 
 pub async fn get(tree: &Tree, from: &[String], to: &Path, force: bool) -> Result<()> {
     if from.len() > 1 && !to.is_dir() {
-        bail!("`{}` is no folder, and several files go there", to.display());
+        bail!("`{}` must be a directory for multiple sources", to.display());
     }
     for path in from {
         let place = tree.find(path)?;
@@ -88,14 +89,14 @@ pub async fn get(tree: &Tree, from: &[String], to: &Path, force: bool) -> Result
     Ok(())
 }
 
-#[expect(clippy::disallowed_methods, reason = "the folder is the user's")]
+#[expect(clippy::disallowed_methods, reason = "the directory is the user's, not the cluster's")]
 async fn get_one(tree: &Tree, from: &Place, to: &Path, force: bool) -> Result<()> {
     if tree.fs.status(&tree.context(), from).await?.is_directory {
         std::fs::create_dir_all(to).with_context(|| format!("`{}`", to.display()))?;
         return each(tree, from, async |entry| {
             let name = String::from_utf8_lossy(&entry.name).into_owned();
             if name.contains('/') || name == ".." {
-                bail!("`{name}` cannot be the name of a local file");
+                bail!("`{name}` is not a valid local file name");
             }
             Box::pin(get_one(tree, &from.join(&entry.name)?, &to.join(name), force)).await
         })
@@ -108,7 +109,7 @@ async fn get_one(tree: &Tree, from: &Place, to: &Path, force: bool) -> Result<()
     Ok(())
 }
 
-/// Writes a file's bytes, without the first `skip`.
+/// Downloads a file into the writer `to`, starting at offset `skip`.
 async fn pour<W: Write + Send + 'static>(tree: &Tree, from: &Place, skip: u64, to: W) -> Result<W> {
     let (_, mut reader) = tree.fs.open(&tree.context(), from, skip, None).await?;
     let sink = Sink::new(to);
@@ -119,7 +120,7 @@ async fn pour<W: Write + Send + 'static>(tree: &Tree, from: &Place, skip: u64, t
     Ok(sink.finish().await?)
 }
 
-/// Writes a file to stdout, or the last so many bytes of it.
+/// Writes a file to stdout, or only its `last` bytes.
 pub async fn show(tree: &Tree, path: &str, last: Option<u64>) -> Result<()> {
     let place = tree.find(path)?;
     let length = tree.fs.status(&tree.context(), &place).await?.length;
@@ -128,7 +129,7 @@ pub async fn show(tree: &Tree, path: &str, last: Option<u64>) -> Result<()> {
     Ok(())
 }
 
-/// Writes a line for each file: its path, the name of its checksum, and that.
+/// Prints one line per file, with its path, checksum algorithm and checksum.
 pub async fn checksum(tree: &Tree, paths: &[String]) -> Result<()> {
     for path in paths {
         let shown = || format!("`{path}`");
@@ -144,14 +145,14 @@ pub async fn copy(tree: &Tree, from: &[String], to: &str, force: bool) -> Result
         let place = tree.find(path)?;
         let target = tree.target(to, place.name(), from.len() > 1).await?;
         if is_within(&target, &place) {
-            bail!("`{path}`: cannot be copied into itself");
+            bail!("cannot copy `{path}` into itself");
         }
         copy_one(tree, &place, &target, force).await.with_context(|| format!("`{path}`"))?;
     }
     Ok(())
 }
 
-/// Whether a place is another one, or below it.
+/// Returns whether `location` is `ancestor` or is below it.
 fn is_within(place: &Place, other: &Place) -> bool {
     match (place, other) {
         (Place::In(bucket, path), Place::In(of, above)) => {

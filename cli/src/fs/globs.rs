@@ -1,4 +1,5 @@
-//! Hadoop's globs (`FileSystem.globStatus`). The crate `glob` matches names; it knows neither braces nor backslashes, so those are resolved first.
+//! Expands globs as Hadoop's `FileSystem.globStatus` does. The `glob` crate matches single names, but supports neither
+//! braces nor backslash escapes, so this module resolves them first.
 
 use std::collections::BTreeSet;
 
@@ -11,18 +12,18 @@ use super::list::{each, pass_over_bucket};
 use super::{Tree, address};
 use crate::exit::Usage;
 
-/// LIMIT: paths that one glob matches, at any of its levels.
+/// LIMIT: maximum number of paths that one glob may match, at any of its levels.
 const MATCHES_MAX: usize = 1_000_000;
-/// LIMIT: what the braces of one glob multiply to.
+/// LIMIT: maximum number of alternatives that the braces of one glob may expand to.
 const ALTERNATIVES_MAX: usize = 10_000;
 
-/// What stands between two slashes.
+/// One path component of a glob.
 enum Part {
     Name(String),
     Wild(Pattern),
 }
 
-/// Puts its matches in the place of each glob. One without any is an error.
+/// Replaces each glob in `paths` with its matches. Fails if a glob matches nothing.
 pub async fn expand(tree: &Tree, paths: &[String]) -> Result<Vec<String>> {
     let mut all = Vec::new();
     for path in paths {
@@ -31,7 +32,8 @@ pub async fn expand(tree: &Tree, paths: &[String]) -> Result<Vec<String>> {
     Ok(all)
 }
 
-/// The paths that a glob matches, in order. A plain path is itself, whether or not it is there.
+/// Returns the paths that a glob matches, sorted. A path without wildcards is returned as it is, even if it does not
+/// exist.
 pub async fn expand_one(tree: &Tree, path: &str, may_be_none: bool) -> Result<Vec<String>> {
     tree.find(path)?;
     let (origin, below) = address::split(path);
@@ -39,7 +41,7 @@ pub async fn expand_one(tree: &Tree, path: &str, may_be_none: bool) -> Result<Ve
         return Ok(vec![path.to_owned()]);
     }
     let mut all = BTreeSet::new();
-    for parts in parse(below).map_err(|why| Usage(format!("`{path}` is no valid glob: {why}")))? {
+    for parts in parse(below).map_err(|why| Usage(format!("invalid glob `{path}`: {why}")))? {
         all.extend(walk(tree, origin, &parts).await.with_context(|| format!("`{path}`"))?);
         ensure!(all.len() <= MATCHES_MAX, "`{path}`: more than {MATCHES_MAX} paths match");
     }
@@ -68,7 +70,8 @@ async fn walk(tree: &Tree, origin: &str, parts: &[Part]) -> Result<Vec<String>> 
     Ok(found)
 }
 
-/// Adds the entries of `parent` that match; unless `is_last`, only those that can be entered.
+/// Adds the entries of `parent` that match `pattern` to `found`. Unless `is_last`, adds only directories that can be
+/// listed.
 async fn gather(tree: &Tree, parent: &str, pattern: &Pattern, is_last: bool, found: &mut Vec<String>) -> Result<()> {
     let place = tree.find(&format!("{parent}/"))?;
     if tree.fs.look(&tree.context(), &place).await?.is_none_or(|status| !status.is_directory) {
@@ -86,7 +89,7 @@ async fn gather(tree: &Tree, parent: &str, pattern: &Pattern, is_last: bool, fou
         {
             return pass_over_bucket(&place, Err(error.into()));
         }
-        ensure!(std::str::from_utf8(&entry.name).is_ok(), "`{name}` matches, and is no UTF-8");
+        ensure!(std::str::from_utf8(&entry.name).is_ok(), "matching name `{name}` is not valid UTF-8");
         ensure!(found.len() < MATCHES_MAX, "more than {MATCHES_MAX} paths match");
         found.push(format!("{parent}/{name}"));
         Ok(())
@@ -94,7 +97,7 @@ async fn gather(tree: &Tree, parent: &str, pattern: &Pattern, is_last: bool, fou
     .await
 }
 
-/// The parts of each path that the braces stand for.
+/// Expands the braces in a glob, and returns the components of each alternative.
 fn parse(path: &str) -> Result<Vec<Vec<Part>>, &'static str> {
     let mut pending = vec![path.split('/').filter(|name| !name.is_empty()).collect::<Vec<_>>().join("/")];
     let mut all = Vec::new();
@@ -104,13 +107,13 @@ fn parse(path: &str) -> Result<Vec<Vec<Part>>, &'static str> {
             None => all.push(text.split('/').map(parse_part).collect::<Result<Vec<_>, _>>()?),
         }
         if all.len() + pending.len() > ALTERNATIVES_MAX {
-            return Err("its braces have too many alternatives");
+            return Err("the braces expand to too many alternatives");
         }
     }
     Ok(all)
 }
 
-/// The text once for each alternative in its first braces, if it has any.
+/// Expands the first pair of braces into one text per alternative. Returns `None` if there are no braces.
 fn open_braces(text: &str) -> Result<Option<Vec<String>>, &'static str> {
     let (mut depth, mut in_class, mut is_escaped) = (0, false, false);
     let mut cuts: Vec<usize> = Vec::new();
@@ -136,13 +139,13 @@ fn open_braces(text: &str) -> Result<Option<Vec<String>>, &'static str> {
             _ => {}
         }
     }
-    if depth == 0 { Ok(None) } else { Err("a `{` is not closed") }
+    if depth == 0 { Ok(None) } else { Err("unclosed `{`") }
 }
 
 fn parse_part(text: &str) -> Result<Part, &'static str> {
-    // Else `dir/{a,}` would name `dir` itself.
+    // Otherwise `dir/{a,}` would match `dir` itself.
     if text.is_empty() {
-        return Err("an alternative leaves a name empty");
+        return Err("an alternative results in an empty path component");
     }
     let (mut name, mut pattern) = (String::new(), String::new());
     let mut is_wild = false;
@@ -150,20 +153,20 @@ fn parse_part(text: &str) -> Result<Part, &'static str> {
     while let Some(letter) = letters.next() {
         is_wild |= matches!(letter, '*' | '?' | '[');
         match letter {
-            // To Hadoop `**` is no more than `*`.
+            // Hadoop treats `**` like `*`.
             '*' if pattern.ends_with('*') => {}
             '*' | '?' => pattern.push(letter),
             '[' => {
-                let (class, rest) = letters.as_str().split_once(']').ok_or("a `[` is not closed")?;
+                let (class, rest) = letters.as_str().split_once(']').ok_or("unclosed `[`")?;
                 let (not, set) = class.strip_prefix(['^', '!']).map_or(("", class), |set| ("!", set));
                 if set.is_empty() || set.contains('\\') {
-                    return Err("brackets are empty or hold a backslash");
+                    return Err("a character class is empty or contains a backslash");
                 }
                 pattern.extend(["[", not, set, "]"]);
                 letters = rest.chars();
             }
             _ => {
-                let plain = if letter == '\\' { letters.next().ok_or("a name ends in a backslash")? } else { letter };
+                let plain = if letter == '\\' { letters.next().ok_or("trailing backslash")? } else { letter };
                 name.push(plain);
                 pattern += &Pattern::escape(&plain.to_string());
             }

@@ -1,4 +1,4 @@
-//! What is there, as `hdfs dfs` prints it.
+//! The commands that print metadata, in the formats of `hdfs dfs`: `ls`, `du`, `count` and `stat`.
 
 use std::io::{self, Write};
 
@@ -13,7 +13,7 @@ use ozone_common::{Error, ErrorCode};
 use super::Tree;
 use crate::render;
 
-/// How `ls` lists.
+/// The options of `ls`.
 #[derive(Clone, Copy)]
 pub struct How {
     pub recursive: bool,
@@ -21,7 +21,7 @@ pub struct How {
     pub human: bool,
 }
 
-/// `2026-12-21 07:20`.
+/// Formats a timestamp to the minute, such as `2026-12-21 07:20`.
 fn minute(ms: u64) -> String {
     let text = Utc::from_ms(ms).to_string();
     text.get(..16).unwrap_or(&text).replace('T', " ")
@@ -31,7 +31,7 @@ fn size(bytes: u64, human: bool) -> String {
     if human { render::bytes(bytes) } else { bytes.to_string() }
 }
 
-/// `drwxr-xr-x`.
+/// Formats the type and permissions of a file, such as `drwxr-xr-x`.
 fn letters(status: &FileStatus) -> String {
     let mut text = if status.is_directory { "d" } else { "-" }.to_owned();
     for shift in [6, 3, 0] {
@@ -82,24 +82,25 @@ async fn below_of(tree: &Tree, path: &str, place: &Place, how: How) -> Result<()
     .await
 }
 
-/// The outcome for an entry of `parent`. A bucket that cannot be entered is only reported, so that the rest of its volume is shown.
+/// Returns the `outcome` of processing an entry of `parent`. If the entry is a bucket that cannot be listed, prints a
+/// warning instead of failing, so that the rest of the volume is still processed.
 pub fn pass_over_bucket(parent: &Place, outcome: Result<()>) -> Result<()> {
     match outcome {
         Err(error) if matches!(parent, Place::Volume(_)) && has_no_tree(&error) => {
-            writeln!(io::stderr(), "passed over: {error}")?;
+            writeln!(io::stderr(), "skipped: {error}")?;
             Ok(())
         }
         outcome => outcome,
     }
 }
 
-/// Whether a bucket could not be listed because its layout has no directories, or because it is a link that leads nowhere.
+/// Returns whether `error` means that a bucket's layout has no directories, or that the bucket is a dangling link.
 fn has_no_tree(error: &anyhow::Error) -> bool {
     let code = error.downcast_ref::<Error>().map(|it| it.code);
     matches!(code, Some(ErrorCode::NotSupported | ErrorCode::BucketNotFound | ErrorCode::VolumeNotFound))
 }
 
-/// Does something with each entry of a directory.
+/// Calls `visit` for each entry of a directory.
 pub async fn each(tree: &Tree, place: &Place, mut with: impl AsyncFnMut(FileStatus) -> Result<()>) -> Result<()> {
     let mut entries = tree.fs.entries(|| tree.context(), place);
     while let Some(entry) = entries.try_next().await? {
@@ -129,7 +130,7 @@ pub async fn usage(tree: &Tree, paths: &[String], summary: bool, human: bool) ->
     Ok(())
 }
 
-/// A quota and what is left of it, in columns.
+/// Formats a quota and its remaining amount as two columns.
 fn quota(most: Option<u64>, used: u64, width: usize) -> String {
     match most {
         Some(most) => format!("{most:>width$} {:>15} ", i128::from(most) - i128::from(used)),

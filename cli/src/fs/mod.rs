@@ -1,6 +1,7 @@
-//! `ozone fs`: files and directories, in the words of `hdfs dfs`. Commands and flags may have one dash, as they have there.
+//! `ozone fs`: file and directory commands with the syntax of `hdfs dfs`. As in Hadoop, commands and long flags may be
+//! written with a single dash.
 //!
-//! A path is `/VOLUME/BUCKET/PATH`, or an address of `ofs://` or `o3fs://`, whose host is passed over.
+//! A path is `/VOLUME/BUCKET/PATH`, or an `ofs://` or `o3fs://` URI, whose host is ignored.
 
 mod address;
 mod bytes;
@@ -23,7 +24,7 @@ use ozone_common::{Error, ErrorCode};
 use crate::connect::{ClusterArgs, Connection, Needs};
 use crate::exit::Usage;
 
-/// What the parser knows about `ozone fs`.
+/// The arguments of `ozone fs`.
 #[derive(Args, Debug)]
 pub struct Fs {
     #[command(subcommand)]
@@ -34,183 +35,203 @@ pub struct Fs {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Lists files and directories
+    /// List files and directories
     Ls {
-        /// With all that is below
+        /// List subdirectories recursively
         #[arg(short = 'R')]
         recursive: bool,
-        /// A directory itself, not what is in it
+        /// List directories themselves instead of their contents
         #[arg(short = 'd')]
         directory: bool,
-        /// Sizes with units
+        /// Print sizes with units, such as 1.50 MiB (`-h` also works)
         #[arg(short = 'H', long = "human")]
         human: bool,
-        /// Which
+        /// Paths or globs to list, such as /VOLUME/BUCKET/DIR
         #[arg(required = true)]
         paths: Vec<String>,
     },
-    /// Makes directories; a volume or bucket is one as well
+    /// Create directories, volumes or buckets
+    ///
+    /// A path with one component creates a volume, and a path with two creates a bucket.
     Mkdir {
-        /// Those above too, and none is an error that is there
+        /// Create missing parents, and do not fail if the directory already exists
         #[arg(short)]
         p: bool,
-        /// Which
+        /// Directories to create, such as /VOLUME/BUCKET/DIR
         #[arg(required = true)]
         paths: Vec<String>,
     },
-    /// Makes empty files
+    /// Create empty files
     Touchz {
-        /// Which
+        /// Files to create, such as /VOLUME/BUCKET/FILE; an existing file must be empty
         #[arg(required = true)]
         paths: Vec<String>,
     },
-    /// Copies local files and folders into the cluster; `-` is stdin
-    #[command(visible_alias = "copyFromLocal")]
+    /// Upload local files and directories
+    #[command(visible_alias = "copyFromLocal", override_usage = "ozone fs put [OPTIONS] <LOCAL>... <DEST>")]
     Put {
-        /// In the place of files that are there
+        /// Overwrite existing files
         #[arg(short)]
         force: bool,
-        /// What, and where to
+        /// Local sources (`-` reads stdin), then the destination, such as /VOLUME/BUCKET/DIR
         #[arg(required = true, num_args = 2..)]
         paths: Vec<String>,
     },
-    /// Copies files and directories out of the cluster
-    #[command(visible_alias = "copyToLocal")]
+    /// Download files and directories
+    #[command(visible_alias = "copyToLocal", override_usage = "ozone fs get [OPTIONS] <SOURCE>... [LOCAL]")]
     Get {
-        /// In the place of files that are there
+        /// Overwrite existing local files
         #[arg(short)]
         force: bool,
-        /// What, and where to
+        /// Source paths or globs, then the local destination; with one argument, download to the current directory
         #[arg(required = true, num_args = 1..)]
         paths: Vec<String>,
     },
-    /// Writes files to stdout as they are; `text` is only another name, and decodes nothing
+    /// Print the contents of files to stdout
+    ///
+    /// Unlike in Hadoop, the alias `text` does not decompress or decode the data.
     #[command(visible_alias = "text")]
     Cat {
-        /// Which
+        /// Paths or globs of the files, such as /VOLUME/BUCKET/FILE
         #[arg(required = true)]
         paths: Vec<String>,
     },
-    /// Writes the last KiB of a file to stdout
+    /// Print the last 1 KiB of a file to stdout
     Tail {
-        /// Which
+        /// Path or glob of the file, such as /VOLUME/BUCKET/FILE
         path: String,
     },
-    /// Reads files and prints the checksums that HDFS has for the same bytes and block size
+    /// Print HDFS-compatible checksums of files
+    ///
+    /// The command reads each file completely. The result equals the checksum in HDFS of a file with the same data and
+    /// block size.
     Checksum {
-        /// Which
+        /// Paths or globs of the files, such as /VOLUME/BUCKET/FILE
         #[arg(required = true)]
         paths: Vec<String>,
     },
-    /// Copies files within the cluster
+    /// Copy files and directories within the cluster
+    #[command(override_usage = "ozone fs cp [OPTIONS] <SOURCE>... <DEST>")]
     Cp {
-        /// In the place of files that are there
+        /// Overwrite existing files
         #[arg(short)]
         force: bool,
-        /// What, and where to
+        /// Source paths or globs, then the destination, which must be a directory if there are several sources
         #[arg(required = true, num_args = 2..)]
         paths: Vec<String>,
     },
-    /// Gives files and directories another path in their bucket
+    /// Move or rename files and directories within a bucket
+    #[command(override_usage = "ozone fs mv [OPTIONS] <SOURCE>... <DEST>")]
     Mv {
-        /// What, and where to
+        /// Source paths or globs, then the destination, which must be a directory if there are several sources
         #[arg(required = true, num_args = 2..)]
         paths: Vec<String>,
     },
-    /// Deletes files, and directories with `-r`; where the cluster keeps a trash they go there
+    /// Delete files and directories
+    ///
+    /// If the cluster has a trash (`om.trash_interval`), they are moved to the trash instead.
     Rm {
-        /// Directories with all that is in them
+        /// Delete directories and their contents recursively
         #[arg(short, short_alias = 'R')]
         recursive: bool,
-        /// What is not there is no error
+        /// Do not fail if a path does not exist
         #[arg(short)]
         force: bool,
-        /// For good
+        /// Delete permanently, bypassing the trash
         #[arg(long = "skipTrash")]
         skip_trash: bool,
-        /// Which
+        /// Paths or globs to delete, such as /VOLUME/BUCKET/FILE
         #[arg(required = true)]
         paths: Vec<String>,
     },
-    /// Makes a checkpoint of your trash in every bucket, which the cluster deletes after `om.trash_interval`
+    /// Checkpoint or empty your trash in every bucket
+    ///
+    /// The cluster deletes a trash checkpoint after `om.trash_interval`.
     Expunge {
-        /// Delete all that is in your trash now, for good
+        /// Permanently delete everything in your trash now, instead of creating a checkpoint
         #[arg(long)]
         immediate: bool,
-        /// Only in this volume or bucket
+        /// Limit the command to one volume or bucket, given as /VOLUME or /VOLUME/BUCKET
         #[arg(long = "fs", value_name = "PATH", default_value = "/")]
         scope: String,
     },
-    /// Deletes empty directories
+    /// Delete empty directories
     Rmdir {
-        /// Which
+        /// Paths or globs of the directories, such as /VOLUME/BUCKET/DIR
         #[arg(required = true)]
         paths: Vec<String>,
     },
-    /// Says how much files and directories hold, and after replication
+    /// Show the size of files and directories, before and after replication
     Du {
-        /// Each path as a whole, not what is in it
+        /// Show one total for each path instead of one line for each of its entries
         #[arg(short)]
         summary: bool,
-        /// Sizes with units
+        /// Print sizes with units, such as 1.50 MiB (`-h` also works)
         #[arg(short = 'H', long = "human")]
         human: bool,
-        /// Which
+        /// Paths or globs to measure, such as /VOLUME/BUCKET/DIR
         #[arg(required = true)]
         paths: Vec<String>,
     },
-    /// Counts directories, files and bytes below a path
+    /// Count the directories, files and bytes under paths
     Count {
-        /// First the quota of names and what is left of it, then the same of bytes
+        /// Start each line with the name quota, remaining names, space quota and remaining space
         #[arg(short = 'q')]
         quotas: bool,
-        /// Which
+        /// Paths or globs to count, such as /VOLUME/BUCKET/DIR
         #[arg(required = true)]
         paths: Vec<String>,
     },
-    /// Describes a file or directory by a format: %b bytes, %n name, %F kind, %o block size, %r replication, %u owner, %g group, %a mode, %y and %Y when it was changed
+    /// Print the metadata of files and directories in a custom format
+    ///
+    /// The format can contain %b (size in bytes), %n (name), %F (type), %o (block size) and %r (replication).
+    ///
+    /// It can also contain %u (owner), %g (group), %a (octal permissions), %y (modification time in UTC) and %Y
+    /// (modification time in milliseconds since the Unix epoch).
+    #[command(override_usage = "ozone fs stat [OPTIONS] [FORMAT] <PATH>...")]
     Stat {
-        /// The format [default: %y], where there are several arguments, and which
+        /// Format, then paths or globs; a single argument is a path, which is printed with the format %y
         #[arg(required = true)]
         arguments: Vec<String>,
     },
-    /// Exits with 0 where what is asked holds of a path, else with 1
-    #[command(group = clap::ArgGroup::new("what").required(true))]
+    /// Test a condition on a path, and exit with 0 if it is true or 1 if it is false
+    #[command(group = clap::ArgGroup::new("condition").required(true))]
     Test {
-        /// It is there
-        #[arg(short, group = "what")]
+        /// Test whether the path exists
+        #[arg(short, group = "condition")]
         exists: bool,
-        /// It is a directory
-        #[arg(short, group = "what")]
+        /// Test whether the path is a directory
+        #[arg(short, group = "condition")]
         directory: bool,
-        /// It is a file
-        #[arg(short, group = "what")]
+        /// Test whether the path is a file
+        #[arg(short, group = "condition")]
         file: bool,
-        /// It is an empty file
-        #[arg(short = 'z', group = "what")]
+        /// Test whether the path is an empty file
+        #[arg(short = 'z', group = "condition")]
         empty: bool,
-        /// Which
+        /// Path or glob to test; with a glob, the condition must be true for every match
         path: String,
     },
-    /// Changes permission bits, given in octal digits
+    /// Change the permissions of files and directories
     Chmod {
-        /// Such as 750
+        /// Permissions in octal, such as 750; symbolic modes are not supported
         mode: String,
-        /// Whose
+        /// Paths or globs to change, such as /VOLUME/BUCKET/FILE
         #[arg(required = true)]
         paths: Vec<String>,
     },
-    /// Changes owner and group
+    /// Change the owner or group of files and directories
     Chown {
-        /// `OWNER`, `OWNER:GROUP` or `:GROUP`
+        /// New owner and group, as OWNER, OWNER:GROUP or :GROUP
         owner: String,
-        /// Whose
+        /// Paths or globs to change, such as /VOLUME/BUCKET/FILE
         #[arg(required = true)]
         paths: Vec<String>,
     },
 }
 
-/// Turns `-ls` into `ls`, and `-skipTrash` into `--skipTrash`, in a command line of `ozone fs`.
+/// Rewrites the Hadoop syntax in an `ozone fs` command line for clap, such as `-ls` to `ls` and `-skipTrash` to
+/// `--skipTrash`.
 pub fn words(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
     let mut arguments: Vec<OsString> = arguments.collect();
     if arguments.get(1).is_none_or(|command| command != "fs") {
@@ -227,7 +248,7 @@ pub fn words(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
             Some("-skipTrash") => *argument = "--skipTrash".into(),
             Some("-immediate") => *argument = "--immediate".into(),
             Some("-fs") => *argument = "--fs".into(),
-            // `-h` is the help's here.
+            // In Hadoop `-h` means human-readable sizes, but clap reserves it for help.
             Some("-h") => *argument = "-H".into(),
             _ => {}
         }
@@ -235,11 +256,11 @@ pub fn words(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
     arguments
 }
 
-/// The cluster as its paths are seen here.
+/// The context of an `ozone fs` command: the connection, and the cluster as a filesystem with all volumes at `/`.
 struct Tree {
     at: Connection,
     fs: FileSystem,
-    /// Who asks.
+    /// The user who runs the command.
     user: String,
 }
 
@@ -248,18 +269,19 @@ impl Tree {
         self.at.context()
     }
 
-    /// Finds what an argument names.
+    /// Resolves a path argument.
     fn find(&self, path: &str) -> Result<Place> {
         Ok(self.fs.find(&address::resolve(path)?)?)
     }
 
-    /// Where something goes: into a directory that is there, under its own name.
+    /// Resolves the destination of a source called `name`. If `to` is an existing directory, the destination is `name`
+    /// within it.
     async fn target(&self, to: &str, name: &[u8], several: bool) -> Result<Place> {
         let place = self.find(to)?;
         match self.fs.look(&self.context(), &place).await? {
             Some(there) if there.is_directory => Ok(place.join(name)?),
             _ if several => {
-                Err(Error::new(ErrorCode::NotADirectory, format!("`{to}` is no directory, and several files go there"))
+                Err(Error::new(ErrorCode::NotADirectory, format!("`{to}` must be a directory for multiple sources"))
                     .into())
             }
             _ => Ok(place),
@@ -268,7 +290,7 @@ impl Tree {
 
     async fn remove_matches(&self, glob: &str, recursive: bool, force: bool, skip_trash: bool) -> Result<()> {
         for path in globs::expand_one(self, glob, force).await? {
-            // `BUCKET/*` matches the trash too, where the other matches are to be kept.
+            // `BUCKET/*` also matches the trash. Skip it, because the other matches are being moved there.
             let is_trash = matches!(self.find(&path)?, Place::In(_, inside) if inside == ".Trash");
             if !is_trash || skip_trash || path == glob {
                 self.remove(&path, recursive, force, skip_trash).await?;
@@ -284,9 +306,11 @@ impl Tree {
             Place::In(bucket, inside) if !inside.is_empty() => {
                 let status = self.fs.look(&self.context(), &place).await?;
                 if !recursive && status.is_some_and(|status| status.is_directory) {
-                    return Err(
-                        Error::new(ErrorCode::NotAFile, format!("`{path}`: Is a directory (-r deletes it)")).into()
-                    );
+                    return Err(Error::new(
+                        ErrorCode::NotAFile,
+                        format!("`{path}`: Is a directory (use -r to delete it)"),
+                    )
+                    .into());
                 }
                 let (bucket, path) = (Some(bucket.clone()), inside.clone());
                 let request = DeletePath { bucket, path, recursive, to_trash: !skip_trash, if_closed_at: 0 };
@@ -298,7 +322,7 @@ impl Tree {
             }
             Place::In(bucket, _) if recursive && !skip_trash && self.is_bucket(bucket).await? => {
                 let text =
-                    format!("`{path}` is a bucket, whose trash would go with it: --skipTrash deletes it for good");
+                    format!("cannot move bucket `{path}` to the trash; use --skipTrash to delete it permanently");
                 Err(Error::invalid(text).into())
             }
             _ => match self.fs.delete(&self.context(), &place, recursive).await? || force {
@@ -308,7 +332,7 @@ impl Tree {
         }
     }
 
-    /// Whether there is such a bucket, and no mere link to one.
+    /// Returns whether the bucket exists and is not a link to another bucket.
     async fn is_bucket(&self, address: &BucketAddress) -> Result<bool> {
         let request = InfoBucket { address: Some(address.clone()) };
         match self.at.client.info_bucket(&self.context(), request).await {
@@ -325,7 +349,7 @@ impl Tree {
     }
 }
 
-/// The last of several paths, apart.
+/// Splits a list of paths into the sources and the destination, which is the last path.
 fn split_last(paths: &[String]) -> (&[String], &str) {
     paths.split_last().map_or((&[], ""), |(last, others)| (others, last))
 }
@@ -419,7 +443,7 @@ impl Command {
                 let (format, paths) = match &arguments[..] {
                     [only] => ("%y", std::slice::from_ref(only)),
                     [format, paths @ ..] => (format.as_str(), paths),
-                    [] => return Err(Usage("a path is needed".into()).into()),
+                    [] => return Err(Usage("a path is required".into()).into()),
                 };
                 list::describe(tree, format, &globs::expand(tree, paths).await?).await?;
             }
@@ -439,7 +463,7 @@ impl Command {
             }
             Self::Chmod { mode, paths } => {
                 let bits = u32::from_str_radix(&mode, 8).ok().filter(|bits| *bits <= 0o1777);
-                let bits = bits.ok_or_else(|| Usage(format!("`{mode}` is no mode in octal digits, such as 750")))?;
+                let bits = bits.ok_or_else(|| Usage(format!("invalid mode `{mode}`: expected octal, such as 750")))?;
                 tree.set(&paths, SetAttributes { mode: Some(bits), ..SetAttributes::default() }).await?;
             }
             Self::Chown { owner, paths } => {

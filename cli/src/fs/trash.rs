@@ -1,6 +1,8 @@
-//! `-expunge`: the caller's trash, which is `.Trash/USER` of each FILE_SYSTEM_OPTIMIZED bucket (see `om/src/core/directories/trash.rs`).
+//! `ozone fs -expunge`: checkpoints or empties the caller's trash, which is `.Trash/USER` in each FILE_SYSTEM_OPTIMIZED
+//! bucket (see `om/src/core/directories/trash.rs`).
 //!
-//! Nothing is deleted or renamed but such a directory and what is in it. Checkpoints that have had their time are left to the OM, which alone knows the interval.
+//! The command deletes and renames only such directories and their contents. The OM deletes expired checkpoints,
+//! because only the OM knows the trash interval.
 
 use std::io::{self, Write};
 
@@ -16,14 +18,14 @@ use super::Tree;
 use super::list::each;
 use crate::exit::Usage;
 
-/// LIMIT: names tried for one checkpoint.
+/// LIMIT: maximum number of names that are tried for one checkpoint.
 const ATTEMPTS_MAX: u64 = 60;
 
-/// Makes a checkpoint of the trash of `user`, or empties it, in each bucket that is `scope` or below it.
+/// Checkpoints the trash of `user`, or empties it if `immediate`, in each bucket within `scope`.
 pub async fn expunge(tree: &Tree, user: &str, scope: &str, immediate: bool) -> Result<()> {
-    // The OM puts what these delete under another name, which may be somebody else's.
+    // The OM stores this user's trash under a sanitized name, which may also be the name of another user.
     if trash_home(user) != user {
-        return Err(Usage(format!("user `{user}` may share a trash with others: -rm -r deletes in it")).into());
+        return Err(Usage(format!("user `{user}` may share a trash with other users; use -rm -r instead")).into());
     }
     let place = tree.find(scope)?;
     if matches!(&place, Place::In(_, path) if !path.is_empty()) {
@@ -35,7 +37,8 @@ pub async fn expunge(tree: &Tree, user: &str, scope: &str, immediate: bool) -> R
     Ok(())
 }
 
-/// The user's directories in the trash. Below `place`, links are not followed and what is closed to the user is passed over.
+/// Returns the user's trash directories within `location`. Below `location`, skips bucket links and anything that the
+/// user may not access.
 async fn homes(tree: &Tree, place: &Place, user: &str) -> Result<Vec<Place>> {
     if let Place::In(bucket, _) = place {
         return Ok(home_in(tree, bucket, user).await?.into_iter().collect());
@@ -51,7 +54,7 @@ async fn homes(tree: &Tree, place: &Place, user: &str) -> Result<Vec<Place>> {
         match Box::pin(homes_unless_link(tree, child, user)).await {
             Ok(more) => found.extend(more),
             Err(error) if error.downcast_ref::<Error>().is_some_and(|it| it.code == ErrorCode::PermissionDenied) => {
-                writeln!(io::stderr(), "passed over: {error}")?;
+                writeln!(io::stderr(), "skipped: {error}")?;
             }
             Err(error) => return Err(error),
         }
@@ -69,7 +72,7 @@ async fn homes_unless_link(tree: &Tree, place: &Place, user: &str) -> Result<Vec
 }
 
 async fn home_in(tree: &Tree, bucket: &BucketAddress, user: &str) -> Result<Option<Place>> {
-    // In other buckets `.Trash/…` is a key like any other.
+    // Other bucket layouts have no trash: `.Trash/…` is an ordinary key there.
     if tree.fs.bucket(&tree.context(), bucket).await?.layout != "FILE_SYSTEM_OPTIMIZED" {
         return Ok(None);
     }
@@ -78,13 +81,14 @@ async fn home_in(tree: &Tree, bucket: &BucketAddress, user: &str) -> Result<Opti
     Ok(status.is_some_and(|status| status.is_directory).then_some(home))
 }
 
-/// In one step, so that no checkpoint escapes that the OM makes meanwhile.
+/// Deletes a trash directory in one atomic step, so that a checkpoint that the OM creates concurrently is deleted too.
 async fn empty(tree: &Tree, home: &Place) -> Result<()> {
     tree.fs.delete(&tree.context(), home, true).await?;
     Ok(())
 }
 
-/// Names `Current` by the time. Where that name is taken it gets the next second's: the OM would never delete one with a number behind it.
+/// Renames `Current` to the current time. If that name is taken, tries the following seconds, because the OM would
+/// never delete a checkpoint whose name has a numeric suffix.
 async fn make_checkpoint(tree: &Tree, home: &Place) -> Result<()> {
     let (current, now_ms) = (home.join(b"Current")?, SystemClock.now_ms());
     let mut attempts = 0;

@@ -1,4 +1,4 @@
-//! `ozone s3 user` and `ozone s3 group`: who belongs where, and what they were given.
+//! `ozone s3 user` and `ozone s3 group`: manage group membership, and show the policies of users and groups.
 
 use anyhow::Result;
 use clap::Subcommand;
@@ -10,71 +10,75 @@ use crate::connect::{ClusterArgs, Connection, Needs};
 use crate::render::{self, Column, Output};
 use crate::sh::list::{Page, Pages, tell_more};
 
-/// A user or group.
+/// The name of a user or a group.
 #[derive(Clone, Debug)]
 pub struct Name {
-    /// It is a group.
+    /// Whether the name is a group's.
     pub group: bool,
-    /// How it is called.
+    /// The user or group name.
     pub name: String,
 }
 
-/// Operations on groups
+/// The subcommands of `ozone s3 group`.
 #[derive(Subcommand, Debug)]
 pub enum Group {
-    /// Adds users to a group, which comes with the first
+    /// Add users to a group, creating the group if it does not exist
     Add {
-        /// The group
+        /// Name of the group
         group: String,
-        /// Its new users
+        /// Names of the users to add
         #[arg(required = true, value_name = "USER")]
         users: Vec<String>,
     },
-    /// Removes users from a group, which goes with the last unless it has policies
+    /// Remove users from a group
+    ///
+    /// The group is deleted when its last user is removed, unless it has policies.
     #[command(visible_alias = "rm")]
     Remove {
-        /// The group
+        /// Name of the group
         group: String,
-        /// Who leaves it
+        /// Names of the users to remove
         #[arg(required = true, value_name = "USER")]
         users: Vec<String>,
     },
-    /// Lists groups with users or policies; those of the setting om.groups are not here unless they have policies
+    /// List the groups that have users or policies
+    ///
+    /// Groups that are defined in the `om.groups` setting are listed only if they have policies.
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         which: Which,
     },
-    /// Shows a group's users and policies
+    /// Show a group's users and policies
     Info {
-        /// The group
+        /// Name of the group
         group: String,
     },
 }
 
-/// Operations on users
+/// The subcommands of `ozone s3 user`.
 #[derive(Subcommand, Debug)]
 pub enum User {
-    /// Lists users who have policies, groups or further access keys
+    /// List the users who have policies, groups or additional access keys
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         which: Which,
     },
-    /// Shows a user's policies, groups and further access keys
+    /// Show a user's policies, groups and additional access keys
     Info {
-        /// The user
+        /// Name of the user
         user: String,
     },
 }
 
-/// Which of them, and how many.
+/// Options that filter and limit a listing of users or groups.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Which {
-    /// Only those whose names begin so
+    /// List only names that start with this prefix
     #[arg(short, long, default_value = "")]
     prefix: String,
-    /// Only those behind this one
+    /// List only names that sort after this one
     #[arg(short, long, default_value = "")]
     start: String,
     #[command(flatten)]
@@ -104,7 +108,7 @@ impl User {
     }
 }
 
-/// Makes changes of one kind, one after the other, and shows how it is then.
+/// Applies `change` to a user or group once for each of `values`, in order, and prints the resulting state.
 pub fn change(
     cluster: &ClusterArgs,
     output: Output,
@@ -123,7 +127,7 @@ pub fn change(
     })
 }
 
-/// A page of users or groups.
+/// Fetches one page of users or groups.
 pub async fn page(
     at: &Connection,
     groups: bool,
@@ -161,7 +165,7 @@ fn info(cluster: &ClusterArgs, output: Output, of: Name) -> Result<()> {
         let first = page(&at, of.group, &of.name, Vec::new(), 1).await?.entries.into_iter().next();
         let kind = if of.group { "group" } else { "user" };
         let found = first.filter(|found| found.name == of.name).ok_or_else(|| {
-            Error::new(ErrorCode::EntityNotFound, format!("{kind} `{}` has neither policies nor groups", of.name))
+            Error::new(ErrorCode::EntityNotFound, format!("{kind} `{}` has no policies or memberships", of.name))
         })?;
         Ok(output.show(&Identity::from(&found), || describe(&found))?)
     })
@@ -181,7 +185,7 @@ fn describe(identity: &om::Identity) -> String {
     render::pairs(pairs)
 }
 
-/// One of them as JSON has it.
+/// The JSON output for a user or group.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Identity<'a> {

@@ -1,4 +1,4 @@
-//! `ozone s3`: the secrets with which users sign S3 requests, and what they may do with them.
+//! `ozone s3`: manages S3 credentials, identity policies, users and groups.
 
 pub mod identity;
 mod policy;
@@ -13,7 +13,7 @@ use serde::Serialize;
 use crate::connect::{ClusterArgs, Needs};
 use crate::render::{self, Output};
 
-/// What the parser knows about `ozone s3`.
+/// The arguments of `ozone s3`.
 #[derive(Args, Debug)]
 pub struct S3 {
     #[command(subcommand)]
@@ -26,56 +26,60 @@ pub struct S3 {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Shows a user's secret; makes one where there is none
+    /// Print a user's S3 access key and secret, creating the secret if none exists
     #[command(visible_alias = "getSecret")]
     Getsecret {
-        /// Whose [default: the caller]
+        /// User whose credentials to print [default: the current user]
         #[arg(short, long = "user", value_name = "USER")]
         user: Option<String>,
-        /// Print lines for a shell to evaluate
+        /// Print the credentials as shell `export` commands
         #[arg(short, long, conflicts_with = "json")]
         export: bool,
     },
-    /// Takes a user's secrets away, also those of further access keys: what it signed is refused from then on
+    /// Revoke a user's S3 secret and all of their additional access keys
+    ///
+    /// The gateways then reject requests that are signed with these credentials.
     #[command(visible_alias = "revokeSecret")]
     Revokesecret {
-        /// Whose [default: the caller's]
+        /// User whose credentials to revoke [default: the current user]
         #[arg(short, long = "user", value_name = "USER")]
         user: Option<String>,
-        /// For scripts that were written for Ozone, which asks: here nothing is asked
+        /// Ignored, because the command never prompts; accepted for compatibility with Apache Ozone
         #[arg(short, hide = true)]
         y: bool,
     },
-    /// Manages further access keys of a user, for programs that are to lose theirs without the others
+    /// Manage a user's additional access keys, each of which can be revoked separately
     #[command(subcommand, name = "accesskey", visible_alias = "access-key")]
     AccessKey(AccessKey),
-    /// Manages policies: what users and groups may do
+    /// Manage identity policies, which define what users and groups may do over S3
+    ///
+    /// A user with policies may do only what they allow. A user without policies has full access to their own buckets.
     #[command(subcommand)]
     Policy(policy::Command),
-    /// Manages groups of users
+    /// Manage groups of S3 users
     #[command(subcommand)]
     Group(identity::Group),
-    /// Shows users
+    /// Inspect S3 users
     #[command(subcommand)]
     User(identity::User),
 }
 
 #[derive(Subcommand, Debug)]
 enum AccessKey {
-    /// Makes a further access key and shows it with its secret, this once
+    /// Create an additional access key and print it with its secret, which cannot be shown again
     Create {
-        /// Whose [default: the caller's]
+        /// User who will own the access key [default: the current user]
         #[arg(short, long = "user", value_name = "USER")]
         user: Option<String>,
-        /// Print lines for a shell
+        /// Print the credentials as shell `export` commands
         #[arg(short, long, conflicts_with = "json")]
         export: bool,
     },
-    /// Deletes an access key: what it signed is refused from then on
+    /// Delete an additional access key, so that requests signed with it are rejected
     Delete {
-        /// Which
+        /// Access key to delete, as listed by `ozone s3 user info`
         access_key: String,
-        /// Whose [default: the caller's]
+        /// User who owns the access key [default: the current user]
         #[arg(short, long = "user", value_name = "USER")]
         user: Option<String>,
     },
@@ -99,7 +103,7 @@ impl S3 {
                     at.client
                         .revoke_secret(&at.context(), om::RevokeSecret { user: user.clone(), ..Default::default() })
                         .await?;
-                    Ok(output.line(format_args!("the secret of {} is revoked", render::name(user.as_bytes())))?)
+                    Ok(output.line(format_args!("secret of user {} revoked", render::name(user.as_bytes())))?)
                 })
             }
             Command::AccessKey(AccessKey::Create { user, export }) => {
@@ -115,7 +119,7 @@ impl S3 {
                     let revoke = om::RevokeSecret { user, access_key: access_key.clone() };
                     at.client.revoke_secret(&at.context(), revoke).await?;
                     let name = render::name(access_key.as_bytes());
-                    Ok(output.line(format_args!("access key {name} is deleted"))?)
+                    Ok(output.line(format_args!("access key {name} deleted"))?)
                 })
             }
             Command::Policy(command) => command.run(&self.cluster, output),
@@ -126,12 +130,12 @@ impl S3 {
     }
 }
 
-/// Prints a secret.
+/// Prints an access key and its secret.
 pub fn show_secret(output: Output, secret: &om::Secret, export: bool) -> Result<()> {
     Ok(output.show(&Secret::from(secret), || describe(secret, export))?)
 }
 
-/// Ozone's two lines, or the same for a shell.
+/// Formats credentials as Apache Ozone's two lines or, if `export` is set, as shell commands.
 fn describe(secret: &om::Secret, export: bool) -> String {
     let om::Secret { access_key, secret_key, .. } = secret;
     match export {
@@ -144,12 +148,12 @@ fn describe(secret: &om::Secret, export: bool) -> String {
     }
 }
 
-/// A word that no shell takes apart.
+/// Quotes `word` for a POSIX shell.
 fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
-/// A secret as JSON has it.
+/// The JSON output for an access key and its secret.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Secret<'a> {

@@ -1,4 +1,4 @@
-//! `ozone s3 policy`: what users and groups may do over S3, in IAM's language.
+//! `ozone s3 policy`: manages identity policies, which are written in the policy language of AWS IAM.
 
 use std::io::Read;
 
@@ -13,68 +13,68 @@ use crate::connect::{ClusterArgs, Connection, Needs};
 use crate::render::{self, Column, Output};
 use crate::sh::list::{Page, Pages, tell_more};
 
-/// LIMIT: bytes of a document that are read; the cluster takes fewer.
+/// LIMIT: maximum number of bytes that are read from a policy file. The cluster's own limit is lower.
 const DOCUMENT_MAX: u64 = 64 << 10;
 
-/// Operations on policies. Who has any may do what they allow, and no more; who has none may do everything with buckets of their own
+/// The subcommands of `ozone s3 policy`.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Makes a policy, or replaces one for all who have it
+    /// Create a policy, or replace it for all users and groups that it is attached to
     #[command(visible_alias = "add")]
     Create {
-        /// Its name
+        /// Name of the policy
         name: String,
-        /// A file with its JSON; `-` is stdin
+        /// File that contains the policy in AWS IAM's JSON format, or `-` for stdin
         file: String,
     },
-    /// Deletes a policy that nobody has
+    /// Delete a policy that is not attached to any user or group
     #[command(visible_aliases = ["remove", "rm"])]
     Delete {
-        /// Its name
+        /// Name of the policy
         name: String,
     },
-    /// Lists policies
+    /// List policies
     #[command(visible_alias = "ls")]
     List {
-        /// Only those whose names begin so
+        /// List only policies whose names start with this prefix
         #[arg(short, long, default_value = "")]
         prefix: String,
-        /// Only those behind this one
+        /// List only policies whose names sort after this one
         #[arg(short, long, default_value = "")]
         start: String,
         #[command(flatten)]
         pages: Pages,
     },
-    /// Prints a policy
+    /// Print a policy's JSON document
     #[command(visible_aliases = ["info", "get"])]
     Show {
-        /// Its name
+        /// Name of the policy
         name: String,
     },
-    /// Gives a policy to a user or group
+    /// Attach a policy to a user or group
     Attach {
-        /// Its name
+        /// Name of the policy
         name: String,
         #[command(flatten)]
         whom: Whom,
     },
-    /// Takes a policy from a user or group
+    /// Detach a policy from a user or group
     Detach {
-        /// Its name
+        /// Name of the policy
         name: String,
         #[command(flatten)]
         whom: Whom,
     },
 }
 
-/// A user or a group.
+/// The user or group that a policy is attached to or detached from.
 #[derive(Args, Debug)]
 #[group(required = true, multiple = false)]
 pub struct Whom {
-    /// The user
+    /// Name of the user
     #[arg(short, long, value_name = "USER")]
     user: Option<String>,
-    /// The group, be it of `ozone s3 group` or of the setting om.groups
+    /// Name of the group, from `ozone s3 group` or the `om.groups` setting
     #[arg(short, long, value_name = "GROUP")]
     group: Option<String>,
 }
@@ -83,9 +83,9 @@ fn read(file: &str) -> Result<String> {
     let mut text = String::new();
     let source: Box<dyn Read> = match file {
         "-" => Box::new(std::io::stdin()),
-        _ => Box::new(std::fs::File::open(file).with_context(|| file.to_owned())?),
+        _ => Box::new(std::fs::File::open(file).with_context(|| format!("cannot open `{file}`"))?),
     };
-    source.take(DOCUMENT_MAX).read_to_string(&mut text).with_context(|| file.to_owned())?;
+    source.take(DOCUMENT_MAX).read_to_string(&mut text).with_context(|| format!("cannot read `{file}`"))?;
     Ok(text)
 }
 
@@ -105,12 +105,12 @@ impl Command {
                 cluster.run(Needs::Om, None, async |at| {
                     let put = om::PutPolicy { name: name.clone(), document };
                     at.client.put_policy(&at.context(), put).await?;
-                    Ok(output.line(format_args!("policy {name} is made"))?)
+                    Ok(output.line(format_args!("policy {name} saved"))?)
                 })
             }
             Self::Delete { name } => cluster.run(Needs::Om, None, async |at| {
                 at.client.put_policy(&at.context(), om::PutPolicy { name: name.clone(), document: None }).await?;
-                Ok(output.line(format_args!("policy {name} is deleted"))?)
+                Ok(output.line(format_args!("policy {name} deleted"))?)
             }),
             Self::List { prefix, start, pages } => cluster.run(Needs::Om, None, async |at| {
                 let fetch = async |start, limit| page(&at, &prefix, start, limit).await;
@@ -147,12 +147,12 @@ impl Command {
 
 impl From<Whom> for super::identity::Name {
     fn from(whom: Whom) -> Self {
-        // The parser lets exactly one of them through.
+        // The argument group guarantees that exactly one of the two options is set.
         Self { group: whom.group.is_some(), name: whom.user.or(whom.group).unwrap_or_default() }
     }
 }
 
-/// A policy as JSON has it.
+/// The JSON output for a policy.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Policy<'a> {

@@ -1,4 +1,5 @@
-//! Lists of rights on the command line, in Ozone's words: `addacl`, `removeacl`, `setacl` and `getacl` of volumes, buckets, keys and prefixes.
+//! The `addacl`, `removeacl`, `setacl` and `getacl` subcommands of volumes, buckets, keys and prefixes, with Apache
+//! Ozone's syntax.
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
@@ -12,7 +13,7 @@ use crate::connect::ClusterArgs;
 use crate::exit::Usage;
 use crate::render::Output;
 
-/// What has a list.
+/// The type of object that an ACL belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     Volume,
@@ -21,34 +22,41 @@ pub enum Kind {
     Prefix,
 }
 
-/// Changes and shows lists of rights.
+/// The subcommands that change and show native ACLs.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Gives rights
+    /// Grant permissions by adding ACL entries
     #[command(name = "addacl")]
     Add(Change),
-    /// Takes rights away
+    /// Revoke the permissions in the given ACL entries
     #[command(name = "removeacl")]
     Remove(Change),
-    /// Replaces all rights but the owner's
+    /// Replace the ACL, keeping only the owner's permissions
     #[command(name = "setacl")]
     Set(Change),
-    /// Shows who may do what
+    /// Show the ACL
     #[command(name = "getacl")]
     Get {
-        /// Such as /volume/bucket/key
+        /// Address of the object: /VOLUME, /VOLUME/BUCKET, /VOLUME/BUCKET/KEY or /VOLUME/BUCKET/PREFIX/
         #[arg(value_parser = address::parser())]
         object: Address,
     },
 }
 
-/// A change of a list.
+/// The arguments of the subcommands that change an ACL.
 #[derive(Args, Debug)]
 pub struct Change {
-    /// Such as /volume/bucket/key
+    /// Address of the object: /VOLUME, /VOLUME/BUCKET, /VOLUME/BUCKET/KEY or /VOLUME/BUCKET/PREFIX/
     #[arg(value_parser = address::parser())]
     object: Address,
-    /// Such as `user:alice:rw,group:dev:l[DEFAULT]`. Rights: r read, w write, c create, l list, d delete, x read and y change this list, a all
+    /// Comma-separated ACL entries, such as `user:alice:rw,group:dev:l[DEFAULT]`
+    ///
+    /// An entry is TYPE:NAME:PERMISSIONS. TYPE is user, group, world or anonymous; the last two have an empty NAME.
+    ///
+    /// The permissions are r (read), w (write), c (create), l (list), d (delete), x (read ACL), y (write ACL) and a
+    /// (all).
+    ///
+    /// An entry with the suffix `[DEFAULT]` grants nothing itself, but objects created later inherit it.
     #[arg(short, long, visible_alias = "acls", required = true, value_delimiter = ',', value_name = "ENTRIES")]
     acl: Vec<Entry>,
 }
@@ -88,12 +96,12 @@ fn wire(kind: Kind, at: &Address) -> Result<om::AclObject> {
     let (om::BucketAddress { volume, bucket }, key) = at.key()?;
     let prefix = kind == Kind::Prefix;
     if prefix && !key.as_bytes().ends_with(b"/") {
-        return Err(Usage(format!("`{at}`: a prefix ends in `/`")).into());
+        return Err(Usage(format!("invalid prefix `{at}`: a prefix must end with `/`")).into());
     }
     Ok(om::AclObject { volume, bucket, key: key.to_shared(), prefix })
 }
 
-/// An entry as Ozone's JSON has it.
+/// The JSON output for an ACL entry, in Apache Ozone's format.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Shown {

@@ -1,4 +1,4 @@
-//! `ozone sh bucket`.
+//! `ozone sh bucket`: creates, inspects, updates and deletes buckets.
 
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand, ValueEnum};
@@ -18,90 +18,90 @@ use crate::connect::{ClusterArgs, Connection};
 use crate::exit::Usage;
 use crate::render::{self, Column, Output};
 
-/// Operations on buckets.
+/// The subcommands of `ozone sh bucket`.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Makes a bucket
+    /// Create a bucket
     Create {
-        /// Such as /volume/bucket
+        /// Address of the bucket, as /VOLUME/BUCKET
         #[arg(value_parser = address::parser())]
         bucket: Address,
-        /// How keys are kept: OBJECT_STORE (OBS), any bytes, or FILE_SYSTEM_OPTIMIZED (FSO), paths with real directories
-        /// [default: FILE_SYSTEM_OPTIMIZED; in volume s3v, where S3's buckets are, OBJECT_STORE]
+        /// Bucket layout: OBJECT_STORE (OBS) for flat keys, or FILE_SYSTEM_OPTIMIZED (FSO) for real directories
+        /// [default: OBS in the S3 volume `s3v`, otherwise FSO]
         #[arg(short, long, value_parser = layout)]
         layout: Option<&'static str>,
         #[command(flatten)]
         replication: ReplicationArgs,
-        /// When a write is answered: once it is on every replica's disk, or in its memory
+        /// When a write is acknowledged
         #[arg(long, value_enum, default_value = "disk")]
         durability: DurabilityArg,
-        /// Whether small values travel in the commit and live in the OM
+        /// When to store the data of small keys in the OM instead of on datanodes
         #[arg(long, value_enum, default_value = "auto")]
         inline: InlineArg,
-        /// Who owns it [default: the caller]
+        /// Owner of the bucket [default: the current user]
         #[arg(short, long = "user", visible_alias = "owner", value_name = "USER")]
         user: Option<String>,
         #[command(flatten)]
         quota: NewQuota,
     },
-    /// Describes a bucket
+    /// Show a bucket's settings and usage
     Info {
-        /// Such as /volume/bucket
+        /// Address of the bucket, as /VOLUME/BUCKET
         #[arg(value_parser = address::parser())]
         bucket: Address,
     },
-    /// Makes a name that leads to a bucket, also one in another volume
+    /// Create a link to a bucket, in the same or another volume
     Link {
-        /// The bucket, which need not be there yet
+        /// Bucket to link to, as /VOLUME/BUCKET; it does not have to exist yet
         #[arg(value_parser = address::parser())]
         source: Address,
-        /// The new name, such as /volume/bucket
+        /// Address of the new link, as /VOLUME/BUCKET
         #[arg(value_parser = address::parser())]
         link: Address,
     },
-    /// Changes who owns a bucket, or whether it keeps versions
+    /// Change a bucket's owner or versioning
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
     Update {
-        /// Such as /volume/bucket
+        /// Address of the bucket, as /VOLUME/BUCKET
         #[arg(value_parser = address::parser())]
         bucket: Address,
-        /// The new owner
+        /// New owner of the bucket
         #[arg(short, long = "user", visible_alias = "owner", value_name = "USER", group = "change")]
         user: Option<String>,
-        /// Whether what its keys were before stays
+        /// Whether to keep previous versions of overwritten and deleted keys
         #[arg(long, value_enum, group = "change")]
         versioning: Option<VersioningArg>,
     },
-    /// Limits what a bucket may hold
+    /// Set a bucket's space or namespace quota
     #[command(name = "setquota")]
     SetQuota {
-        /// Such as /volume/bucket
+        /// Address of the bucket, as /VOLUME/BUCKET
         #[arg(value_parser = address::parser())]
         bucket: Address,
         #[command(flatten)]
         quota: SetQuota,
     },
-    /// Takes limits away
+    /// Remove a bucket's space or namespace quota
     #[command(name = "clrquota")]
     ClearQuota {
-        /// Such as /volume/bucket
+        /// Address of the bucket, as /VOLUME/BUCKET
         #[arg(value_parser = address::parser())]
         bucket: Address,
         #[command(flatten)]
         quota: ClearQuota,
     },
-    /// Lists a volume's buckets
+    /// List the buckets in a volume
     #[command(visible_alias = "ls")]
     List {
-        /// Such as /volume
+        /// Address of the volume, as /VOLUME
         #[arg(value_parser = address::parser())]
         volume: Address,
         #[command(flatten)]
         filter: Filter,
     },
-    /// Deletes a bucket
+    /// Delete a bucket, which must be empty unless `--recursive` is given
     Delete {
-        /// Such as /volume/bucket
+        /// Address of the bucket, as /VOLUME/BUCKET
         #[arg(value_parser = address::parser())]
         bucket: Address,
         #[command(flatten)]
@@ -111,17 +111,17 @@ pub enum Command {
     Acl(acl::Command),
 }
 
-/// When a write is answered.
+/// The point at which a write is acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum DurabilityArg {
-    /// After fdatasync on every replica
+    /// After every replica has synced the data to disk
     Disk,
-    /// Once it is in the page cache of every replica
+    /// After every replica has the data in its page cache
     Memory,
 }
 
 impl DurabilityArg {
-    /// As the wire has it.
+    /// Converts to the protocol's enum.
     pub fn wire(self) -> Durability {
         match self {
             Self::Disk => Durability::Disk,
@@ -130,19 +130,19 @@ impl DurabilityArg {
     }
 }
 
-/// Whether small values live in the OM.
+/// The policy for storing the data of small keys in the OM.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum InlineArg {
-    /// While the OM has as many members as a block needs replicas
+    /// If the OM group has at least as many members as the bucket has replicas
     Auto,
-    /// Always, whatever the number of members
+    /// Always, even if the OM group has fewer members
     Always,
-    /// Never
+    /// Never; all data is stored on datanodes
     Never,
 }
 
 impl InlineArg {
-    /// As the wire has it.
+    /// Converts to the protocol's enum.
     pub fn wire(self) -> InlinePolicy {
         match self {
             Self::Auto => InlinePolicy::Auto,
@@ -152,17 +152,17 @@ impl InlineArg {
     }
 }
 
-/// Whether earlier versions of keys stay.
+/// The versioning state of a bucket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum VersioningArg {
-    /// Every one does
+    /// Keep every version
     Enabled,
-    /// Those that there are do, and no new ones are made
+    /// Keep the existing versions, but create no new ones
     Suspended,
 }
 
 impl VersioningArg {
-    /// As the wire has it.
+    /// Converts to the protocol's enum.
     pub fn wire(self) -> Versioning {
         match self {
             Self::Enabled => Versioning::Enabled,
@@ -175,43 +175,49 @@ fn layout(text: &str) -> Result<&'static str> {
     match text.to_ascii_uppercase().as_str() {
         "OBJECT_STORE" | "OBS" => Ok("OBJECT_STORE"),
         "FILE_SYSTEM_OPTIMIZED" | "FSO" => Ok("FILE_SYSTEM_OPTIMIZED"),
-        _ => bail!("no such layout; OBJECT_STORE and FILE_SYSTEM_OPTIMIZED are possible"),
+        _ => bail!("no such layout; expected OBJECT_STORE (OBS) or FILE_SYSTEM_OPTIMIZED (FSO)"),
     }
 }
 
-/// How keys are kept, in Ozone's flags.
+/// The replication options, with Apache Ozone's flag names.
 #[derive(Args, Debug)]
 pub struct ReplicationArgs {
-    /// Whole copies (RATIS), or shards of data and parity (EC)
+    /// Replication type: RATIS (full replicas) or EC (erasure coding) [default: inferred from `--replication`]
     #[arg(short = 't', long = "type", value_name = "TYPE", value_parser = replication_type)]
     kind: Option<&'static str>,
-    /// Copies of each block: ONE or THREE; for EC the code and its cell, such as rs-6-3-1024k [default: THREE]. On SSDs or HDDs only: THREE@SSD
+    /// Replication: ONE, THREE or an erasure code such as rs-6-3-1024k
+    ///
+    /// Append @SSD or @HDD to use only that disk type, as in THREE@SSD.
+    ///
+    /// A new bucket defaults to the `om.replication` setting, normally THREE.
+    ///
+    /// A key always has its bucket's replication; for a key, any other value is an error.
     #[arg(short, long, value_name = "CONFIG")]
     replication: Option<Replication>,
 }
 
 impl ReplicationArgs {
-    /// What is asked for; `None` where nothing is.
+    /// Returns the requested replication, or `None` if `--replication` was not given.
     ///
     /// # Errors
-    /// Where type and config do not go together.
+    /// Fails if `--type` and `--replication` are inconsistent.
     pub fn get(&self) -> Result<Option<Replication>> {
         match (self.kind, self.replication) {
             (Some("EC"), None) => Err(Usage("--type EC needs --replication, such as rs-6-3-1024k".into()).into()),
             (Some(kind), Some(config)) if (kind == "EC") != config.scheme().is_some() => {
-                Err(Usage(format!("--type {kind} does not go with --replication {config}")).into())
+                Err(Usage(format!("--type {kind} conflicts with --replication {config}")).into())
             }
             (_, config) => Ok(config),
         }
     }
 }
 
-/// The replication type; `STAND_ALONE` and `STANDALONE` are Ozone's old names of whole copies.
+/// Parses a replication type. `STAND_ALONE` and `STANDALONE` are Apache Ozone's old names for full replicas.
 fn replication_type(text: &str) -> Result<&'static str> {
     match text.to_ascii_uppercase().as_str() {
         "RATIS" | "STANDALONE" | "STAND_ALONE" => Ok("RATIS"),
         "EC" => Ok("EC"),
-        _ => bail!("no such type; RATIS and EC are possible"),
+        _ => bail!("no such replication type; expected RATIS or EC"),
     }
 }
 
@@ -225,7 +231,7 @@ impl Command {
                 let is_of_s3 = address.volume == S3_VOLUME;
                 let default = if is_of_s3 { "OBJECT_STORE" } else { "FILE_SYSTEM_OPTIMIZED" };
                 let request = om::CreateBucket {
-                    // The volume of S3 is there for everybody, and made with its first bucket.
+                    // All users share the S3 volume, which is created together with its first bucket.
                     create_volume: is_of_s3,
                     address: Some(address),
                     owner: user.unwrap_or_default(),
@@ -239,7 +245,7 @@ impl Command {
                 };
                 at(cluster, &bucket, async |at| {
                     let info = at.client.create_bucket(&at.context(), request).await?;
-                    Ok(output.show(&Bucket::from(&info), || format!("bucket {} is made", path(&info)))?)
+                    Ok(output.show(&Bucket::from(&info), || format!("bucket {} created", path(&info)))?)
                 })
             }
             Self::Link { source, link } => {
@@ -253,7 +259,7 @@ impl Command {
                 };
                 at(cluster, &link, async |at| {
                     let info = at.client.create_bucket(&at.context(), request).await?;
-                    Ok(output.show(&Bucket::from(&info), || format!("link {} is made", path(&info)))?)
+                    Ok(output.show(&Bucket::from(&info), || format!("link {} created", path(&info)))?)
                 })
             }
             Self::Info { bucket } => {
@@ -286,7 +292,7 @@ impl Command {
                         delete::empty_bucket(&at, &address).await?;
                     }
                     at.client.delete_bucket(&at.context(), om::DeleteBucket { address: Some(address) }).await?;
-                    Ok(output.line(format_args!("bucket {bucket} is deleted"))?)
+                    Ok(output.line(format_args!("bucket {bucket} deleted"))?)
                 })
             }
         }
@@ -306,7 +312,7 @@ fn update(cluster: &ClusterArgs, output: Output, bucket: &Address, change: om::U
     })
 }
 
-/// A page of buckets behind `start`.
+/// Fetches one page of the buckets whose names sort after `start`.
 pub async fn page(
     at: &Connection,
     request: &om::ListBuckets,
@@ -396,8 +402,8 @@ fn versioning(info: &om::BucketInfo) -> &'static str {
 
 fn describe(info: &om::BucketInfo) -> String {
     let inline_now = match info.inline_max {
-        0 => "values live on datanodes now".to_owned(),
-        max => format!("values up to {} live in the OM now", ByteSize(max.into())),
+        0 => "all data is currently stored on datanodes".to_owned(),
+        max => format!("keys up to {} are currently stored in the OM", ByteSize(max.into())),
     };
     render::pairs([
         ("Bucket", path(info)),
@@ -419,13 +425,13 @@ fn describe(info: &om::BucketInfo) -> String {
     ])
 }
 
-/// A bucket as JSON has it; the names are Ozone's where it has the thing.
+/// The JSON output for a bucket. Fields that Apache Ozone also has use its names.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Bucket<'a> {
     volume_name: &'a str,
     name: &'a str,
-    /// Of a link: where it leads.
+    /// For a link, the volume of its target. `source_bucket` is the target's name.
     #[serde(skip_serializing_if = "Option::is_none")]
     source_volume: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -434,14 +440,14 @@ struct Bucket<'a> {
     owner: &'a str,
     bucket_layout: &'a str,
     replication_config: ReplicationConfig,
-    /// Whether new versions stay.
+    /// Whether versioning is enabled.
     versioning: bool,
     durability: &'static str,
     inline: &'static str,
     inline_max: u32,
-    /// What the quota counts.
+    /// Bytes used after replication, which count toward the space quota.
     used_bytes: u64,
-    /// Of its keys, before replication.
+    /// Total size of the keys in bytes, before replication.
     data_size: u64,
     quota_in_bytes: i64,
     quota_in_namespace: i64,
@@ -476,7 +482,7 @@ impl<'a> From<&'a om::BucketInfo> for Bucket<'a> {
     }
 }
 
-/// `RATIS/THREE` or `EC/rs-6-3-1024k` as Ozone's JSON has it.
+/// The JSON output for a replication such as `RATIS/THREE` or `EC/rs-6-3-1024k`, in Apache Ozone's format.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ReplicationConfig {
@@ -500,7 +506,7 @@ struct CodeJson {
 }
 
 impl ReplicationConfig {
-    /// From the text on the wire; one that is not known is passed on as it is.
+    /// Converts the protocol's text form of a replication. An unknown replication is passed through unchanged.
     pub fn of(text: &str) -> Self {
         let (kept, media) = text.split_once('@').unwrap_or((text, ""));
         let (kind, factor) = kept.split_once('/').unwrap_or((kept, ""));
@@ -582,7 +588,7 @@ mod tests {
              Layout       OBJECT_STORE\n\
              Replication  RATIS/THREE\n\
              Durability   memory\n\
-             Inline       always: values up to 4KiB live in the OM now\n\
+             Inline       always: keys up to 4KiB are currently stored in the OM\n\
              Versioning   off\n\
              Keys         2\n\
              Directories  0\n\

@@ -1,4 +1,4 @@
-//! Deleting with everything inside: asked first, then page by page.
+//! Recursive deletion of volumes and buckets, which asks for confirmation and then deletes the contents page by page.
 
 use anyhow::{Result, bail};
 use clap::Args;
@@ -12,43 +12,43 @@ use crate::confirm;
 use crate::connect::Connection;
 use crate::exit::Usage;
 
-/// Flags of a delete that may go deep.
+/// The options of a delete that can be recursive.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Recursive {
-    /// Delete what is inside first
+    /// Permanently delete all contents first, including old versions and incomplete uploads
     #[arg(short, long)]
     recursive: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long, requires = "recursive")]
     yes: bool,
 }
 
 impl Recursive {
-    /// Whether what is inside goes too.
+    /// Returns whether the contents are to be deleted too.
     pub fn wanted(self) -> bool {
         self.recursive
     }
 
-    /// Asks the user, where a recursive delete was not confirmed by a flag.
+    /// Asks the user to confirm a recursive delete of `target`, unless `--yes` was given.
     ///
     /// # Errors
-    /// `Usage` where there is nobody to ask; an error where the answer is not `yes`.
+    /// `Usage` if stdin is not a terminal, or another error if the user does not type `yes`.
     pub fn confirm(self, what: &str) -> Result<()> {
         if !self.recursive || self.yes {
             return Ok(());
         }
-        match confirm::ask(&format!("delete {what}?"))? {
+        match confirm::ask(&format!("Delete {what}?"))? {
             Some(true) => Ok(()),
             Some(false) => bail!("nothing was deleted"),
-            None => Err(Usage(format!("--recursive deletes {what}: say --yes where nobody can be asked")).into()),
+            None => Err(Usage(format!("--recursive deletes {what}; pass --yes to confirm")).into()),
         }
     }
 }
 
-/// Deletes all buckets of a volume. One that has snapshots is refused before anything is deleted.
+/// Deletes all buckets of a volume. Fails before deleting anything if a bucket has snapshots.
 ///
 /// # Errors
-/// Those of the OM. What was deleted before stays deleted.
+/// Returns the OM's errors. Deletions that preceded the error are not undone.
 pub async fn empty_volume(at: &Connection, name: &str) -> Result<()> {
     let request = om::ListBuckets { volume: name.to_owned(), ..Default::default() };
     let mut start = Vec::new();
@@ -63,7 +63,7 @@ pub async fn empty_volume(at: &Connection, name: &str) -> Result<()> {
         }
     }
     loop {
-        // Always the first page: what it named is gone afterwards.
+        // Always fetch the first page, because the previous page's buckets are deleted by now.
         let Page { entries, next } = bucket::page(at, &request, Vec::new(), LIST_LIMIT_MAX).await?;
         for address in entries.into_iter().filter_map(|bucket| bucket.address) {
             empty_bucket(at, &address).await?;
@@ -75,7 +75,7 @@ pub async fn empty_volume(at: &Connection, name: &str) -> Result<()> {
     }
 }
 
-/// A bucket with snapshots cannot be deleted, so that emptying it would be for nothing.
+/// Fails if a bucket has snapshots. Such a bucket cannot be deleted, so emptying it would be pointless.
 async fn refuse_snapshots(at: &Connection, address: Option<&BucketAddress>) -> Result<()> {
     let request = om::ListSnapshots { bucket: address.cloned(), limit: 1, ..Default::default() };
     let list = at.client.list_snapshots(&at.context(), request).await?;
@@ -83,7 +83,7 @@ async fn refuse_snapshots(at: &Connection, address: Option<&BucketAddress>) -> R
     let of_directories = at.client.content_summary(&at.context(), request).await?.snapshots;
     let what = match list.snapshots.first() {
         Some(snapshot) => format!("snapshot `{}`", snapshot.name),
-        None if of_directories != 0 => "snapshots of directories".to_owned(),
+        None if of_directories != 0 => "directory snapshots".to_owned(),
         None => return Ok(()),
     };
     let BucketAddress { volume, bucket } = address.cloned().unwrap_or_default();
@@ -91,14 +91,15 @@ async fn refuse_snapshots(at: &Connection, address: Option<&BucketAddress>) -> R
     Err(Error::new(ErrorCode::BucketNotEmpty, text).context("nothing was deleted").into())
 }
 
-/// Deletes all keys of a bucket, with every version of them, and gives its uploads up. One that has snapshots is refused before that.
+/// Deletes all keys of a bucket, with all their versions, and aborts its multipart uploads. Fails before deleting
+/// anything if the bucket has snapshots.
 ///
 /// # Errors
-/// Those of the OM. What was deleted before stays deleted.
+/// Returns the OM's errors. Deletions that preceded the error are not undone.
 pub async fn empty_bucket(at: &Connection, address: &BucketAddress) -> Result<()> {
     let info = at.client.info_bucket(&at.context(), om::InfoBucket { address: Some(address.clone()) }).await?;
     if info.source.is_some() {
-        // A link: what it leads to stays.
+        // Deleting a link must not empty its target.
         return Ok(());
     }
     refuse_snapshots(at, Some(address)).await?;
@@ -133,7 +134,7 @@ async fn abort_uploads(at: &Connection, address: &BucketAddress) -> Result<()> {
             let request = om::AbortUpload { bucket: bucket.clone(), key, upload };
             match at.client.abort_upload(&at.context(), request).await {
                 Err(error) if error.code != ErrorCode::UploadNotFound => return Err(error.into()),
-                _ => {} // gone, by us or by somebody else
+                _ => {} // Aborted by this command or by another client.
             }
         }
         if !page.truncated {

@@ -1,7 +1,8 @@
-//! The user's files: read ahead in pieces, written beside and renamed into place.
+//! Reads and writes the user's local files. Uploads are read ahead in chunks, and downloads go to a temporary file that
+//! is then renamed.
 //!
-//! A thread of its own reads or writes, a few pieces ahead of or behind the network, so that neither waits for the other and
-//! memory stays at [`PIECES`] pieces.
+//! A separate thread does the file I/O, a few chunks ahead of or behind the network. Neither side waits for the other,
+//! and at most [`QUEUED_CHUNKS_MAX`] chunks are queued.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -14,12 +15,12 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-/// Bytes read at once: a chunk of the data path, which then travels without being copied together.
+/// Number of bytes read at once. This equals the chunk size of the data path, so chunks are sent without being copied.
 const PIECE: u64 = 1 << 20;
-/// LIMIT: pieces that wait between file and network.
+/// LIMIT: maximum number of chunks that are queued between the file and the network.
 const PIECES: usize = 4;
 
-/// Reads to the end, ahead of whoever takes the pieces. The last item may be an error.
+/// Reads `from` to its end on a separate thread, and returns the queue of chunks. An error is always the last item.
 pub fn read_ahead(mut from: impl Read + Send + 'static) -> mpsc::Receiver<io::Result<Bytes>> {
     let (sender, receiver) = mpsc::channel(PIECES);
     tokio::task::spawn_blocking(move || {
@@ -30,7 +31,7 @@ pub fn read_ahead(mut from: impl Read + Send + 'static) -> mpsc::Receiver<io::Re
                 Ok(_) => (Ok(Bytes::from(piece)), false),
                 Err(error) => (Err(error), true),
             };
-            // An error: nobody takes pieces any more.
+            // The send fails if the receiver was dropped.
             if sender.blocking_send(item).is_err() || last {
                 return;
             }
@@ -39,14 +40,14 @@ pub fn read_ahead(mut from: impl Read + Send + 'static) -> mpsc::Receiver<io::Re
     receiver
 }
 
-/// A writer behind a thread.
+/// A writer that runs on a separate thread.
 pub struct Sink<W> {
     pieces: mpsc::Sender<Bytes>,
     thread: JoinHandle<io::Result<W>>,
 }
 
 impl<W: Write + Send + 'static> Sink<W> {
-    /// Starts the thread.
+    /// Starts the thread that writes to `to`.
     pub fn new(mut to: W) -> Self {
         let (pieces, mut waiting) = mpsc::channel::<Bytes>(PIECES);
         let thread = tokio::task::spawn_blocking(move || {
@@ -59,22 +60,23 @@ impl<W: Write + Send + 'static> Sink<W> {
         Self { pieces, thread }
     }
 
-    /// Takes bytes; waits while [`PIECES`] others wait. `false`: the thread failed, and [`Sink::finish`] says why.
+    /// Queues `bytes`, waiting while the queue is full. Returns `false` if the thread has failed, in which case
+    /// [`Self::finish`] returns the error.
     pub async fn give(&self, bytes: Bytes) -> bool {
         self.pieces.send(bytes).await.is_ok()
     }
 
-    /// Waits until all is written.
+    /// Waits until all queued data is written, and returns the inner writer.
     ///
     /// # Errors
-    /// The first one of the writer.
+    /// Returns the inner writer's first error.
     pub async fn finish(self) -> io::Result<W> {
         drop(self.pieces);
         self.thread.await.map_err(io::Error::other)?
     }
 }
 
-/// Where a download goes, judged before anything is fetched.
+/// The local destination of a download, which is validated before any data is fetched.
 #[derive(Debug)]
 pub struct Target {
     path: PathBuf,
@@ -82,24 +84,25 @@ pub struct Target {
 }
 
 impl Target {
-    /// Takes the place for a key's bytes. A folder gets a file named as the last part of the key.
+    /// Validates `path` as the destination for a key. If `path` is a directory, the file is named after the key's last
+    /// component.
     ///
     /// # Errors
-    /// Something is there and `replace` does not allow to replace it; or what is there is no file; or the key's last part
-    /// can be no name of a file.
+    /// Fails if the destination exists and `replace` is false, if it is not a regular file, or if the key's last
+    /// component is not a valid file name.
     pub fn new(path: &Path, key: &[u8], replace: bool) -> Result<Self> {
         let mut path = path.to_owned();
         if path.is_dir() {
             path.push(file_name(key)?);
         }
-        // A link's file is replaced, not the link.
+        // Replace the target of a symbolic link, not the link itself.
         if path.is_symlink() {
             path = path.canonicalize().with_context(|| format!("`{}`", path.display()))?;
         }
         match fs::symlink_metadata(&path) {
-            Ok(_) if !replace => bail!("`{}` is there already; --force replaces it", path.display()),
+            Ok(_) if !replace => bail!("`{}` already exists; use --force to overwrite it", path.display()),
             Ok(there) if !there.is_file() => {
-                bail!("`{}` is no file; `ozone sh key cat` writes to stdout", path.display())
+                bail!("`{}` is not a regular file; use `ozone sh key cat` to write to stdout", path.display())
             }
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -108,7 +111,7 @@ impl Target {
         Ok(Self { path, replace })
     }
 
-    /// Where it is.
+    /// Returns the path of the destination file.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -117,36 +120,37 @@ impl Target {
         self.path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
     }
 
-    /// Makes the file beside the place.
+    /// Creates a temporary file in the destination's directory.
     ///
     /// # Errors
-    /// Those of the file system.
-    #[expect(clippy::disallowed_methods, reason = "the user's own file, not one of the cluster")]
+    /// Returns the filesystem's errors.
+    #[expect(clippy::disallowed_methods, reason = "the file is the user's, not the cluster's")]
     pub fn begin(&self) -> Result<(Partial, fs::File)> {
         let path = self.folder().join(format!(".ozone-{:016x}.partial", SystemRng.next_u64()));
         let file = fs::OpenOptions::new()
             .write(true)
             .create_new(true)
             .open(&path)
-            .with_context(|| format!("cannot make `{}`", path.display()))?;
+            .with_context(|| format!("cannot create `{}`", path.display()))?;
         Ok((Partial { path, published: false }, file))
     }
 
-    /// Makes the bytes durable and gives the file its name. Blocks.
+    /// Syncs the temporary file and renames it to the destination. This function blocks.
     ///
     /// # Errors
-    /// Those of the file system; somebody else made a file of that name meanwhile. The partial file is then removed.
-    #[expect(clippy::disallowed_methods, reason = "the user's own file, not one of the cluster")]
+    /// Returns the filesystem's errors. Also fails if another process has created the destination and `replace` is
+    /// false. The temporary file is then removed.
+    #[expect(clippy::disallowed_methods, reason = "the file is the user's, not the cluster's")]
     pub fn publish(&self, mut partial: Partial, file: &fs::File) -> Result<()> {
-        let place = || format!("cannot make `{}`", self.path.display());
+        let place = || format!("cannot create `{}`", self.path.display());
         file.sync_data().with_context(place)?;
-        // ORDER: bytes before the name, so that a power loss leaves no empty file under it.
+        // ORDER: sync the data before the rename, so that a power loss cannot leave an empty file at the destination.
         if self.replace {
             fs::rename(&partial.path, &self.path).with_context(place)?;
         } else {
             match renameat_with(CWD, &partial.path, CWD, &self.path, RenameFlags::NOREPLACE) {
                 Ok(()) => {}
-                // A file system without that flag: a second name fails likewise where the first is taken.
+                // The filesystem does not support `RENAME_NOREPLACE`. A hard link also fails if the destination exists.
                 Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS) => {
                     fs::hard_link(&partial.path, &self.path).with_context(place)?;
                     fs::remove_file(&partial.path).with_context(place)?;
@@ -159,7 +163,7 @@ impl Target {
     }
 }
 
-/// A file that has not got its name yet; dropped before, it is removed.
+/// The temporary file of a download. Dropping it before it is published removes the file.
 #[derive(Debug)]
 pub struct Partial {
     path: PathBuf,
@@ -167,7 +171,7 @@ pub struct Partial {
 }
 
 impl Drop for Partial {
-    #[expect(clippy::disallowed_methods, reason = "the user's own file, not one of the cluster")]
+    #[expect(clippy::disallowed_methods, reason = "the file is the user's, not the cluster's")]
     fn drop(&mut self) {
         if !self.published
             && let Err(error) = fs::remove_file(&self.path)
@@ -177,12 +181,12 @@ impl Drop for Partial {
     }
 }
 
-/// The last part of a key, where it can be the name of a file.
+/// Returns the last component of a key, if it is a valid file name.
 fn file_name(key: &[u8]) -> Result<&std::ffi::OsStr> {
     let last = key.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
     let usable = !matches!(last, b"" | b"." | b"..") && last.len() <= 255 && !last.contains(&0);
     if !usable {
-        bail!("the last part of the key can be no name of a file; name one");
+        bail!("the key's last component is not a valid file name; specify a destination file");
     }
     Ok(std::os::unix::ffi::OsStrExt::from_bytes(last))
 }
@@ -213,14 +217,14 @@ mod tests {
         put(&Target::new(&place, b"k", true).unwrap(), b"two").unwrap();
         assert_eq!((fs::read(&place).unwrap(), names(folder.path())), (b"two".to_vec(), vec!["a".to_owned()]));
 
-        // Somebody makes the file while ours is fetched.
+        // Another process creates the file during the download.
         let late = folder.path().join("late");
         let target = Target::new(&late, b"k", false).unwrap();
         put(&Target::new(&late, b"k", false).unwrap(), b"theirs").unwrap();
         assert!(put(&target, b"ours").is_err());
         assert_eq!((fs::read(&late).unwrap(), names(folder.path()).len()), (b"theirs".to_vec(), 2));
 
-        // Given up in the middle.
+        // An abandoned download leaves no temporary file.
         drop(Target::new(&folder.path().join("b"), b"k", false).unwrap().begin().unwrap());
         assert_eq!(names(folder.path()), ["a", "late"]);
     }
@@ -233,10 +237,12 @@ mod tests {
         for key in [&b"x/"[..], b"x/..", b".", b"a\0b", &[b'k'; 256]] {
             assert!(Target::new(folder.path(), key, false).is_err(), "{key:?}");
         }
-        assert!(Target::new(Path::new("/dev/null"), b"k", true).unwrap_err().to_string().contains("is no file"));
+        assert!(
+            Target::new(Path::new("/dev/null"), b"k", true).unwrap_err().to_string().contains("is not a regular file")
+        );
         let link = folder.path().join("link");
         std::os::unix::fs::symlink("/dev/null", &link).unwrap();
-        assert!(Target::new(&link, b"k", true).unwrap_err().to_string().contains("`/dev/null` is no file"));
+        assert!(Target::new(&link, b"k", true).unwrap_err().to_string().contains("`/dev/null` is not a regular file"));
     }
 
     #[tokio::test]
@@ -245,7 +251,7 @@ mod tests {
         impl Read for Broken {
             fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
                 if self.0 == 0 {
-                    return Err(io::Error::other("the disk is gone"));
+                    return Err(io::Error::other("injected read error"));
                 }
                 let n = self.0.min(buffer.len());
                 buffer[..n].fill(7);

@@ -1,4 +1,4 @@
-//! `ozone sh key get` and `cat`: a key's verified bytes.
+//! `ozone sh key get` and `ozone sh key cat`: download a key and verify its checksums.
 
 use std::io;
 use std::path::PathBuf;
@@ -14,12 +14,12 @@ use super::file::{Sink, Target};
 use crate::connect::Connection;
 use crate::progress::Progress;
 
-/// Looks at a key that is being replaced again and again, before giving up.
+/// Maximum number of attempts to open a key that keeps being overwritten.
 const OPENS_MAX: u32 = 5;
 
-/// A key whose first bytes are there: from now on its generation is fixed.
+/// A download of a key whose first chunk has been read, which fixes the generation that is being read.
 pub struct Opened {
-    /// What the OM says about it.
+    /// The key's metadata from the OM.
     pub info: om::KeyInfo,
     first: Option<Bytes>,
     reader: KeyReader,
@@ -27,10 +27,10 @@ pub struct Opened {
 }
 
 impl Opened {
-    /// Finds a key and begins to read it.
+    /// Looks up a key and reads its first chunk.
     ///
     /// # Errors
-    /// Those of the OM; `KeyChanged` where it is replaced each time before its first byte is read.
+    /// Returns the OM's errors, or `KeyChanged` if the key is overwritten before the first read on every attempt.
     pub async fn new(at: &Connection, bucket: &BucketAddress, key: &KeyName) -> Result<Self> {
         let mut opens = 0;
         loop {
@@ -48,19 +48,19 @@ impl Opened {
         let length = found.info.as_ref().map_or(0, |info| info.length);
         let mut reader = at.client.reader(&ctx, bucket, &found, 0..length)?;
         let first = reader.next().await?;
-        let info = found.info.ok_or_else(|| Error::internal("the OM's answer has no key"))?;
+        let info = found.info.ok_or_else(|| Error::internal("the OM's lookup response has no key info"))?;
         Ok(Self { info, first, reader, given: 0 })
     }
 
-    /// Bytes of the key.
+    /// Returns the key's length in bytes.
     pub fn length(&self) -> u64 {
         self.info.length
     }
 
-    /// The next bytes, verified; `None` after the last.
+    /// Returns the next verified chunk, or `None` at the end of the key.
     ///
     /// # Errors
-    /// The reader's; `Internal` where it ends before the key does.
+    /// Returns the reader's errors, or `Internal` if the data ends before the key's length.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         let bytes = match self.first.take() {
             Some(first) => Some(first),
@@ -69,7 +69,7 @@ impl Opened {
         match &bytes {
             Some(bytes) => self.given += bytes.len() as u64,
             None if self.given != self.info.length => {
-                return Err(Error::internal(format!("{} of {} bytes came", self.given, self.info.length)));
+                return Err(Error::internal(format!("short read: got {} of {} bytes", self.given, self.info.length)));
             }
             None => {}
         }
@@ -94,22 +94,22 @@ impl Opened {
                 }
             }
         }
-        // What came is written in any case; where writing failed, that is the cause.
+        // Always flush the received data. If the write failed, report that error in preference to a read error.
         let to = sink.finish().await?;
         outcome?;
         Ok(to)
     }
 }
 
-/// The request for a key as it is now.
+/// Builds the lookup request for the current version of a key.
 pub fn lookup(bucket: &BucketAddress, key: &KeyName, want_data: bool) -> om::LookupKey {
     om::LookupKey { bucket: Some(bucket.clone()), key: key.to_shared(), want_data, ..Default::default() }
 }
 
-/// Writes a key to a file, which appears whole or not at all. Answers where and how long.
+/// Downloads a key to a local file, which appears atomically. Returns the file's path and length.
 ///
 /// # Errors
-/// Those of the cluster and of the file system.
+/// Returns the errors of the cluster and of the local filesystem.
 pub async fn get_file(
     at: &Connection,
     bucket: &BucketAddress,
@@ -125,30 +125,30 @@ pub async fn get_file(
         opened.pour(Sink::new(file), &progress).await.with_context(|| format!("`{}`", target.path().display()))?;
     let written = file.metadata()?.len();
     if written != opened.length() {
-        bail!("`{}` has {written} bytes, the key {}", target.path().display(), opened.length());
+        bail!("`{}` has {written} bytes, but the key has {}", target.path().display(), opened.length());
     }
     let path = target.path().to_owned();
     tokio::task::spawn_blocking(move || target.publish(partial, &file)).await??;
     Ok((path, written))
 }
 
-/// Writes a key to stdout.
+/// Writes a key's data to stdout.
 ///
 /// # Errors
-/// Those of the cluster and of stdout.
+/// Returns the errors of the cluster and of stdout.
 pub async fn cat(at: &Connection, bucket: &BucketAddress, key: &KeyName) -> Result<()> {
     let mut opened = Opened::new(at, bucket, key).await?;
     opened.pour(Sink::new(io::stdout()), &Progress::bytes(String::new(), Some(0))).await?;
     Ok(())
 }
 
-/// What the OM says about a key, with where its bytes are; or about a directory.
+/// Looks up a key with its block locations, or else a directory of that name.
 ///
 /// # Errors
-/// Those of the OM.
+/// Returns the OM's errors.
 pub async fn find(at: &Connection, bucket: &BucketAddress, key: &KeyName) -> Result<KeyFound> {
     match at.client.lookup_key(&at.context(), lookup(bucket, key, true)).await {
-        // To S3 a directory that was made for what is in it is not there.
+        // A key lookup follows S3's semantics, and does not find a directory that was created implicitly as a parent.
         Err(error) if error.code == ErrorCode::KeyNotFound => {
             let status = om::GetStatus { bucket: Some(bucket.clone()), path: key.to_shared() };
             at.client.get_status(&at.context(), status).await.map_err(|_| error.into())

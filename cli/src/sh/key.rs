@@ -1,4 +1,4 @@
-//! `ozone sh key`.
+//! `ozone sh key`: uploads, downloads, copies, lists, renames and deletes keys.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -23,20 +23,20 @@ use crate::connect::{ClusterArgs, Connection};
 use crate::exit::Usage;
 use crate::render::{self, Column, JsonList, Output};
 
-/// Operations on keys.
+/// The subcommands of `ozone sh key`.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Writes a file, or stdin, as a key
+    /// Upload a local file or stdin as a key
     Put {
-        /// Such as /volume/bucket/key
+        /// Address of the key, as /VOLUME/BUCKET/KEY
         #[arg(value_parser = address::parser())]
         key: Address,
-        /// The file; `-` is stdin
+        /// Local file to upload, or `-` for stdin
         file: PathBuf,
-        /// Content-Type that S3 answers with
+        /// Content-Type to return to S3 clients, such as text/plain
         #[arg(long, value_name = "TYPE")]
         content_type: Option<String>,
-        /// User metadata, NAME=VALUE; may be repeated
+        /// User metadata to store with the key; can be repeated
         #[arg(short = 'm', long, value_name = "NAME=VALUE", value_parser = pair)]
         metadata: Vec<(String, String)>,
         #[command(flatten)]
@@ -44,81 +44,85 @@ pub enum Command {
         #[command(flatten)]
         replication: ReplicationArgs,
     },
-    /// Writes a key to a file, which appears whole or not at all
+    /// Download a key to a local file
+    ///
+    /// The file appears only after the download is complete and verified.
     Get {
-        /// Such as /volume/bucket/key
+        /// Address of the key, as /VOLUME/BUCKET/KEY
         #[arg(value_parser = address::parser())]
         key: Address,
-        /// The file, or a folder that gets one named as the key's last part
+        /// Destination file, or a directory in which to create a file named after the key's last component
         #[arg(default_value = ".")]
         file: PathBuf,
-        /// Replace a file that is there
+        /// Overwrite the destination file if it exists
         #[arg(short, long)]
         force: bool,
     },
-    /// Writes a key to stdout
+    /// Print a key's data to stdout
     Cat {
-        /// Such as /volume/bucket/key
+        /// Address of the key, as /VOLUME/BUCKET/KEY
         #[arg(value_parser = address::parser())]
         key: Address,
     },
-    /// Copies a key with what belongs to it
+    /// Copy a key with its metadata and tags
     ///
-    /// Either two keys (/volume/bucket/from /volume/bucket/to), or a bucket and two keys of it (/volume/bucket from to).
+    /// Give two key addresses (/VOLUME/BUCKET/FROM /VOLUME/BUCKET/TO), or a bucket and two key names in it
+    /// (/VOLUME/BUCKET FROM TO).
     Cp {
-        /// Two keys, or a bucket and two keys of it
-        #[arg(num_args = 2..=3, required = true, value_names = ["FROM", "TO"], value_parser = clap::value_parser!(std::ffi::OsString))]
+        /// Source and destination addresses, or a bucket address followed by the source and destination key names
+        #[arg(num_args = 2..=3, required = true, value_names = ["FROM", "TO"],
+              value_parser = clap::value_parser!(std::ffi::OsString))]
         places: Vec<std::ffi::OsString>,
         #[command(flatten)]
         when: When,
         #[command(flatten)]
         replication: ReplicationArgs,
     },
-    /// Describes a key and where its blocks are
+    /// Show a key's metadata and block locations
     Info {
-        /// Such as /volume/bucket/key
+        /// Address of the key, as /VOLUME/BUCKET/KEY
         #[arg(value_parser = address::parser())]
         key: Address,
     },
-    /// Lists a bucket's keys, also those of a snapshot
+    /// List the keys in a bucket or snapshot
     #[command(visible_alias = "ls")]
     List {
-        /// Such as /volume/bucket, or /volume/bucket/.snapshot/name
+        /// Address of the bucket, as /VOLUME/BUCKET, or of a snapshot, as /VOLUME/BUCKET/.snapshot/NAME
         #[arg(value_parser = address::parser())]
         bucket: Address,
-        /// Only keys that begin so
+        /// List only keys that start with this prefix
         #[arg(short, long, default_value = "", value_parser = address::bytes_parser())]
         prefix: Bytes,
-        /// Only keys behind this one
+        /// List only keys that sort after this one
         #[arg(short, long, default_value = "", value_parser = address::bytes_parser())]
         start: Bytes,
-        /// Show keys that go on behind this, after the prefix, as one entry
+        /// Group keys by their name up to the first occurrence of this string after the prefix, such as `/`
         #[arg(short, long, default_value = "", value_parser = address::bytes_parser())]
         delimiter: Bytes,
         #[command(flatten)]
         pages: Pages,
     },
-    /// Gives a key, or a directory with all that is in it, another name in its bucket
+    /// Rename a key or directory within its bucket
     Rename {
-        /// Such as /volume/bucket
+        /// Address of the bucket, as /VOLUME/BUCKET
         #[arg(value_parser = address::parser())]
         bucket: Address,
-        /// Its name
+        /// Current name of the key or directory, relative to the bucket
         #[arg(value_parser = address::bytes_parser())]
         from: Bytes,
-        /// The new one
+        /// New name, relative to the bucket
         #[arg(value_parser = address::bytes_parser())]
         to: Bytes,
     },
-    /// Deletes a key, or a directory
+    /// Delete a key or directory
     Delete {
-        /// Such as /volume/bucket/key
+        /// Address of the key or directory, as /VOLUME/BUCKET/KEY
         #[arg(value_parser = address::parser())]
         key: Address,
-        /// A directory with all that is in it
+        /// Delete a directory and its contents recursively
         #[arg(short, long)]
         recursive: bool,
-        /// Delete for good, also where the cluster has a trash (`om.trash_interval`)
+        /// Delete permanently, even if the cluster has a trash (`om.trash_interval`)
         #[arg(long = "skipTrash")]
         skip_trash: bool,
     },
@@ -126,14 +130,15 @@ pub enum Command {
     Acl(acl::Command),
 }
 
-/// What must hold at the moment of the commit.
+/// The preconditions of a write, which the OM checks when it commits the key.
 #[derive(Args, Debug)]
 pub struct When {
-    /// Only where there is no such key yet
+    /// Write only if the key does not exist yet
     #[arg(long)]
     if_absent: bool,
-    /// Only where the key is this generation (`key info` shows it)
-    #[arg(long, value_name = "NUMBER", conflicts_with = "if_absent", value_parser = clap::value_parser!(u64).range(1..))]
+    /// Write only if the key currently has this generation, as shown by `ozone sh key info`
+    #[arg(long, value_name = "NUMBER", conflicts_with = "if_absent",
+          value_parser = clap::value_parser!(u64).range(1..))]
     expected_generation: Option<u64>,
 }
 
@@ -150,7 +155,7 @@ impl When {
 fn pair(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_ascii_lowercase(), value.to_owned())),
-        _ => Err("a name, `=` and a value are wanted".into()),
+        _ => Err("expected NAME=VALUE".into()),
     }
 }
 
@@ -203,7 +208,7 @@ impl Command {
             }
             Self::Rename { bucket: address, from, to } => {
                 let bucket = Some(address.only_bucket()?);
-                let line = format!("{} is now {}", render::name(&from), render::name(&to));
+                let line = format!("{} renamed to {}", render::name(&from), render::name(&to));
                 at(cluster, &address, async |at| {
                     at.client
                         .rename_key(&at.context(), om::RenameKey { bucket, from, to, ..Default::default() })
@@ -224,8 +229,8 @@ impl Command {
                     let gone = at.client.delete_path(&at.context(), request).await?;
                     let name = render::name(address.to_string().as_bytes());
                     Ok(output.line(match &*gone.trash {
-                        b"" => format!("key {name} is deleted"),
-                        trash => format!("key {name} is in the trash now, as {}", render::name(trash)),
+                        b"" => format!("key {name} deleted"),
+                        trash => format!("key {name} moved to the trash as {}", render::name(trash)),
                     })?)
                 })
             }
@@ -246,7 +251,7 @@ fn cp(
 ) -> Result<()> {
     let (from, to) = ends(places)?;
     if from.om.is_some() && to.om.is_some() && from.om != to.om {
-        return Err(Usage("both keys must be of one cluster".into()).into());
+        return Err(Usage("the source and destination must be in the same cluster".into()).into());
     }
     let (from_bucket, from_key) = from.key()?;
     let (bucket, key) = to.key()?;
@@ -262,7 +267,7 @@ fn cp(
     })
 }
 
-/// The two keys of a copy, in either of its forms.
+/// Parses the source and destination of a copy, from either of its two argument forms.
 fn ends(places: &[std::ffi::OsString]) -> Result<(Address, Address)> {
     use std::os::unix::ffi::OsStrExt;
     match places {
@@ -275,7 +280,7 @@ fn ends(places: &[std::ffi::OsString]) -> Result<(Address, Address)> {
             };
             Ok((with(from)?, with(to)?))
         }
-        _ => Err(Usage("two keys are wanted, or a bucket and two keys of it".into()).into()),
+        _ => Err(Usage("expected two key addresses, or a bucket and two key names".into()).into()),
     }
 }
 
@@ -302,13 +307,13 @@ async fn list(
         entries.sort_by(|a, b| a.name().cmp(b.name()));
         Ok(Page { entries, next })
     };
-    // Page by page to stdout: a listing may be longer than memory.
+    // Print each page as it arrives, because a listing may not fit in memory.
     let mut out = io::BufWriter::new(io::stdout());
     let mut json = JsonList::default();
     let mut begun = false;
     let next = pages
         .walk(start.to_vec(), fetch, |entries| {
-            // Nothing before the first answer: an error leaves stdout empty.
+            // Print nothing before the first response, so that an error leaves stdout empty.
             match (begun, output.json) {
                 (true, _) => {}
                 (false, true) => json.begin(&mut out)?,
@@ -348,7 +353,7 @@ impl Entry {
     }
 }
 
-/// S3's ETag, where the key was written with one.
+/// Returns the key's S3 ETag, if it was written with one.
 fn etag(meta: &om::ObjectMeta) -> Option<String> {
     let md5 = hex::encode(&meta.etag_md5);
     match (meta.etag_md5.is_empty(), meta.etag_parts) {
@@ -382,7 +387,7 @@ fn describe(bucket: &BucketAddress, info: &om::KeyInfo, found: &om::KeyFound) ->
     pairs.extend(sorted(meta.user).into_iter().map(|user| ("Metadata", listed(user))));
     let mut text = render::pairs(pairs);
     if found.is_inline {
-        text.push_str("\nThe bytes live in the OM.\n");
+        text.push_str("\nThe data is stored inline in the OM.\n");
     } else if !found.blocks.is_empty() {
         let columns = [
             Column::Text("BLOCK"),
@@ -407,12 +412,12 @@ fn describe(bucket: &BucketAddress, info: &om::KeyInfo, found: &om::KeyFound) ->
     text
 }
 
-/// Names in order, so that two runs print the same.
+/// Sorts a map by name, so that the output is deterministic.
 fn sorted(map: std::collections::HashMap<String, String>) -> std::collections::BTreeMap<String, String> {
     map.into_iter().collect()
 }
 
-/// A key of a listing as JSON has it; the names are Ozone's.
+/// The JSON output for a key in a listing. The field names are Apache Ozone's.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Listed<'a> {
@@ -450,7 +455,7 @@ impl<'a> Listed<'a> {
     }
 }
 
-/// A common prefix as JSON has it.
+/// The JSON output for a common prefix in a listing.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Prefix<'a> {
@@ -466,7 +471,7 @@ impl<'a> Prefix<'a> {
     }
 }
 
-/// A key with everything, as JSON has it.
+/// The JSON output of `ozone sh key info`.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Described<'a> {
@@ -500,7 +505,7 @@ impl<'a> Described<'a> {
     }
 }
 
-/// A block of a key, in Ozone's names.
+/// The JSON output for one block of a key. The field names are Apache Ozone's.
 #[derive(Serialize)]
 struct Location {
     #[serde(rename = "containerID")]
@@ -542,7 +547,7 @@ impl From<&LocatedBlock> for Location {
     }
 }
 
-/// What `put` and `cp` answer programs.
+/// The JSON output of `put` and `cp`.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct StoredJson {
@@ -556,7 +561,7 @@ impl From<&Stored> for StoredJson {
     }
 }
 
-/// What `get` answers programs.
+/// The JSON output of `get`.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Fetched {

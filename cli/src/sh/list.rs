@@ -1,54 +1,54 @@
-//! Flags and paging that all listings share.
+//! The options and pagination that all listings share.
 
 use anyhow::Result;
 use clap::Args;
 use ozone_common::limits::LIST_LIMIT_MAX;
 
-/// How much of a listing is wanted.
+/// Options that limit the length of a listing.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Pages {
-    /// Everything, however long
+    /// List all entries, without a limit
     #[arg(short, long, conflicts_with = "length")]
     all: bool,
-    /// At most so many entries
+    /// Maximum number of entries to list
     #[arg(short, long, value_name = "COUNT", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
     length: u64,
 }
 
-/// Which of the things with plain names and an owner, such as buckets, and how much of the listing.
+/// Options that filter and limit a listing of volumes or buckets.
 #[derive(Args, Clone, Debug)]
 pub struct Filter {
-    /// Only those whose names begin so
+    /// List only names that start with this prefix
     #[arg(short, long, default_value = "")]
     pub prefix: String,
-    /// Only those behind this one
+    /// List only names that sort after this one
     #[arg(short, long, default_value = "")]
     pub start: String,
-    /// Only those that belong to this user
+    /// List only entries that this user owns
     #[arg(short, long = "user", value_name = "USER")]
     pub user: Option<String>,
-    /// How much.
+    /// The limit on the length of the listing.
     #[command(flatten)]
     pub pages: Pages,
 }
 
-/// One page as the cluster answered it.
+/// One page of a listing.
 pub struct Page<T> {
-    /// Its entries, in order.
+    /// The page's entries, in order.
     pub entries: Vec<T>,
-    /// Where the next page begins, where there is more.
+    /// The position at which the next page starts, or `None` if this is the last page.
     pub next: Option<Vec<u8>>,
 }
 
 impl Pages {
-    /// All there is.
+    /// Lists all entries.
     pub const ALL: Self = Self { all: true, length: 1 };
 
-    /// Fetches page after page from `start` on and gives each to `each`; memory is that of one page.
-    /// Answers where the listing could go on, where it was cut.
+    /// Fetches the pages after `start` and passes each to `on_page`, keeping only one page in memory. If the limit
+    /// truncates the listing, returns the position from which to continue.
     ///
     /// # Errors
-    /// Those of `fetch` and `each`.
+    /// Returns the errors of `fetch` and `on_page`.
     pub async fn walk<T>(
         self,
         mut start: Vec<u8>,
@@ -69,10 +69,10 @@ impl Pages {
         }
     }
 
-    /// [`Pages::walk`] with everything in memory; for listings whose entries are few.
+    /// Like [`Self::for_each_page`], but collects all entries in memory. Use it only for short listings.
     ///
     /// # Errors
-    /// Those of `fetch`.
+    /// Returns the errors of `fetch`.
     pub async fn collect<T>(
         self,
         start: Vec<u8>,
@@ -89,10 +89,10 @@ impl Pages {
     }
 }
 
-/// Tells people, on stderr, that a listing was cut and how to see the rest.
+/// If a listing was truncated, prints a notice to stderr that explains how to list the rest.
 pub fn tell_more(next: Option<&[u8]>) {
     if let Some(next) = next {
-        eprintln!("there is more: use --all, or go on with --start '{}'", crate::render::name(next));
+        eprintln!("output truncated: use --all, or continue with --start '{}'", crate::render::name(next));
     }
 }
 
@@ -100,7 +100,7 @@ pub fn tell_more(next: Option<&[u8]>) {
 mod tests {
     use super::*;
 
-    /// A listing of 0..2500 behind a fake server.
+    /// Lists the numbers between `start` and 2500 from a fake server. Also returns the limit of each request.
     async fn list(pages: Pages, start: u16) -> (Vec<u16>, Option<Vec<u8>>, Vec<u32>) {
         let mut limits = Vec::new();
         let fetch = async |after: Vec<u8>, limit: u32| {

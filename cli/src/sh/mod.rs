@@ -1,4 +1,5 @@
-//! `ozone sh`, also called `ozone-sh`: volumes, buckets and keys, in the words of Ozone's shell.
+//! `ozone sh`, also installed as `ozone-sh`: manages volumes, buckets and keys, with the syntax of Apache Ozone's
+//! shell.
 
 mod acl;
 mod bucket;
@@ -24,7 +25,7 @@ use crate::address::Address;
 use crate::connect::{ClusterArgs, Connection, Needs};
 use crate::render::Output;
 
-/// What the parser knows about `ozone sh`.
+/// The arguments of `ozone sh`.
 #[derive(Args, Debug)]
 pub struct Shell {
     #[command(subcommand)]
@@ -37,22 +38,24 @@ pub struct Shell {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Volumes: the top level of the namespace
+    /// Manage volumes, the top level of the namespace
     #[command(subcommand, visible_alias = "vol")]
     Volume(volume::Command),
-    /// Buckets of a volume
+    /// Manage the buckets in a volume
     #[command(subcommand)]
     Bucket(bucket::Command),
-    /// Keys of a bucket, and their bytes
+    /// Upload, download and manage the keys in a bucket
     #[command(subcommand)]
     Key(key::Command),
-    /// Prefixes of a bucket's keys, and who may do what below them
+    /// Manage the ACLs of key prefixes
     #[command(subcommand)]
     Prefix(prefix::Command),
-    /// Snapshots of buckets
+    /// Manage bucket snapshots
+    ///
+    /// To read a key in a snapshot, use the address /VOLUME/BUCKET/.snapshot/NAME/KEY.
     #[command(subcommand)]
     Snapshot(snapshot::Command),
-    /// Delegation tokens for Hadoop's clients
+    /// Manage delegation tokens for Hadoop clients
     #[command(subcommand)]
     Token(token::Command),
 }
@@ -73,7 +76,7 @@ impl Shell {
     }
 }
 
-/// Runs `command` at the OM that the address names, or else the configured one.
+/// Runs `command` with a connection to the OM that `address` names, or else to the configured OM.
 fn at<F, T>(cluster: &ClusterArgs, address: &Address, command: impl FnOnce(Connection) -> F) -> Result<T>
 where
     F: Future<Output = Result<T>>,

@@ -1,4 +1,4 @@
-//! `ozone sh prefix`.
+//! `ozone sh prefix`: manages the ACLs of key prefixes. A prefix must end with `/`.
 
 use anyhow::Result;
 use clap::Subcommand;
@@ -7,7 +7,7 @@ use super::acl::{self, Kind};
 use crate::connect::ClusterArgs;
 use crate::render::Output;
 
-/// Operations on prefixes: keys that begin alike, up to a `/`
+/// The subcommands of `ozone sh prefix`.
 #[derive(Subcommand, Debug)]
 pub enum Command {
     #[command(flatten)]

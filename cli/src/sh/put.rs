@@ -1,4 +1,4 @@
-//! `ozone sh key put` and `cp`: bytes to blocks, then one commit.
+//! `ozone sh key put` and `ozone sh key cp`: write the data to blocks, and then commit the key in one step.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -15,36 +15,36 @@ use super::get::Opened;
 use crate::connect::Connection;
 use crate::progress::Progress;
 
-/// A key to be written.
+/// The key that an upload or copy writes.
 pub struct Destination {
-    /// In which bucket.
+    /// The key's bucket.
     pub bucket: BucketAddress,
-    /// Under which name.
+    /// The key's name.
     pub key: KeyName,
-    /// What belongs to it besides its bytes.
+    /// The key's headers, user metadata and tags.
     pub meta: om::ObjectMeta,
-    /// What must hold when it is committed.
+    /// The preconditions that the OM checks at the commit.
     pub conditions: Option<om::Conditions>,
-    /// The replication that the user expects; the bucket decides.
+    /// The replication that the user expects. The write fails if the bucket's replication differs.
     pub replication: Option<Replication>,
 }
 
-/// What was written.
+/// The result of a successful write.
 pub struct Stored {
-    /// Bytes.
+    /// The key's length in bytes.
     pub length: u64,
     /// The key's new generation.
     pub generation: u64,
 }
 
-/// Where bytes come from.
+/// The source of an upload.
 enum Source {
     File { file: File, length: u64 },
     Stream(io::Stdin),
 }
 
 impl Source {
-    /// A file, or stdin for `-`.
+    /// Opens a local file, or stdin if `path` is `-`.
     fn open(path: &Path) -> Result<Self> {
         if path == Path::new("-") {
             return Ok(Self::Stream(io::stdin()));
@@ -53,10 +53,10 @@ impl Source {
         let file = File::open(path).with_context(shown)?;
         let metadata = file.metadata().with_context(shown)?;
         if metadata.is_dir() {
-            bail!("cannot read `{}`: it is a folder", path.display());
+            bail!("cannot read `{}`: it is a directory", path.display());
         }
         if !metadata.is_file() {
-            bail!("cannot read `{}`: it is no file; pipe it into `ozone sh key put ... -`", path.display());
+            bail!("cannot read `{}`: not a regular file; pipe it into `ozone sh key put ... -`", path.display());
         }
         Ok(Self::File { file, length: metadata.len() })
     }
@@ -76,10 +76,10 @@ impl Source {
     }
 }
 
-/// Writes a file or stdin as a key. Nothing is visible before the commit at the end.
+/// Uploads a local file or stdin as a key. Readers see nothing until the final commit.
 ///
 /// # Errors
-/// Those of the file, of the cluster; a file that changed its length while it was read.
+/// Returns the errors of the file and of the cluster. Also fails if the file's length changes during the upload.
 pub async fn put_file(at: &Connection, path: &Path, to: Destination) -> Result<Stored> {
     let source = Source::open(path)?;
     let expected = source.length();
@@ -97,17 +97,17 @@ pub async fn put_file(at: &Connection, path: &Path, to: Destination) -> Result<S
     if let Some(expected) = expected
         && writer.length() != expected
     {
-        bail!("`{}` had {expected} bytes and then {}: it changed while it was read", path.display(), writer.length());
+        bail!("`{}` changed during the upload: expected {expected} bytes, read {}", path.display(), writer.length());
     }
     writer.renew(&ctx.renewed(at.timeout()));
     let written = writer.finish().await?;
     commit(at, &ctx, info.id, written, to).await
 }
 
-/// Writes the bytes of a key as another one.
+/// Copies the data of an open download to another key.
 ///
 /// # Errors
-/// Those of the cluster.
+/// Returns the cluster's errors.
 pub async fn copy(at: &Connection, mut from: Opened, to: Destination) -> Result<Stored> {
     let ctx = at.context();
     let info = bucket_for(at, &ctx, &to).await?;
@@ -127,7 +127,7 @@ async fn bucket_for(at: &Connection, ctx: &CallContext, to: &Destination) -> Res
     let info = at.client.info_bucket(ctx, om::InfoBucket { address: Some(to.bucket.clone()) }).await?;
     match to.replication {
         Some(wanted) if info.replication.parse::<Replication>()? != wanted => {
-            bail!("the bucket's keys are {}, not {wanted}: replication is the bucket's", info.replication)
+            bail!("replication {wanted} does not match the bucket's replication {}", info.replication)
         }
         _ => Ok(info),
     }

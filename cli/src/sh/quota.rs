@@ -1,39 +1,39 @@
-//! Quotas on the command line, in Ozone's words.
+//! The quota options of volumes and buckets, with Apache Ozone's flag names.
 
 use anyhow::Result;
 use clap::Args;
 
-/// Quotas to be set.
+/// The options of `setquota`.
 #[derive(Args, Clone, Copy, Debug)]
 #[group(id = "quotas", required = true, multiple = true)]
 pub struct SetQuota {
-    /// Most space, after replication: a whole number with B, KB, MB, GB, TB, PB or EB, powers of 1024
+    /// Maximum space after replication, such as 10GB; units are B, KB, MB, GB, TB, PB and EB, in powers of 1024
     #[arg(long = "space-quota", visible_alias = "quota", value_name = "SIZE", value_parser = size)]
     pub space: Option<u64>,
-    /// Of a volume: most buckets; of a bucket: most keys and directories
+    /// Maximum number of buckets in a volume, or of keys and directories in a bucket
     #[arg(long = "namespace-quota", value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     pub names: Option<u64>,
 }
 
-/// Quotas of what is being made.
+/// The quota options of a new volume or bucket.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct NewQuota {
-    /// Most space, after replication, such as 10GB
+    /// Maximum space after replication, such as 10GB; units are powers of 1024 [default: no limit]
     #[arg(long = "space-quota", visible_alias = "quota", value_name = "SIZE", value_parser = size)]
     pub space: Option<u64>,
-    /// Of a volume: most buckets; of a bucket: most keys and directories
+    /// Maximum number of buckets in a volume, or of keys and directories in a bucket [default: no limit]
     #[arg(long = "namespace-quota", value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     pub names: Option<u64>,
 }
 
-/// Quotas to be taken away.
+/// The options of `clrquota`.
 #[derive(Args, Clone, Copy, Debug)]
-#[group(id = "which", required = true, multiple = true)]
+#[group(id = "cleared_quotas", required = true, multiple = true)]
 pub struct ClearQuota {
-    /// That of space
+    /// Remove the space quota
     #[arg(long = "space-quota", visible_alias = "quota")]
     space: bool,
-    /// That of names
+    /// Remove the namespace quota
     #[arg(long = "namespace-quota")]
     names: bool,
 }
@@ -44,20 +44,19 @@ impl From<ClearQuota> for SetQuota {
     }
 }
 
-/// A quota as JSON has it: -1 = none.
+/// Converts a quota for JSON output, in which -1 means no quota.
 pub fn json(quota: u64) -> i64 {
     if quota == 0 { -1 } else { i64::try_from(quota).unwrap_or(i64::MAX) }
 }
 
-/// A quota for people.
+/// Formats a quota for text output.
 pub fn shown(quota: u64, unit: impl Fn(u64) -> String) -> String {
     if quota == 0 { "none".to_owned() } else { unit(quota) }
 }
 
 fn size(text: &str) -> Result<u64, String> {
-    let wrong = || {
-        format!("`{text}` is no size: a whole number above 0 is wanted, with B, KB, MB, GB, TB, PB or EB, such as 10GB")
-    };
+    let wrong =
+        || format!("invalid size `{text}`: expected a positive integer with B, KB, MB, GB, TB, PB or EB, such as 10GB");
     let text = text.trim();
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);

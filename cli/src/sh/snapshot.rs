@@ -1,4 +1,4 @@
-//! `ozone sh snapshot`.
+//! `ozone sh snapshot`: creates, lists, compares and deletes bucket snapshots.
 
 use anyhow::Result;
 use clap::Subcommand;
@@ -14,70 +14,76 @@ use crate::address::{self, Address};
 use crate::connect::{ClusterArgs, Connection};
 use crate::render::{self, Column, Output};
 
-/// Operations on snapshots of buckets. Keys of one are read as /volume/bucket/.snapshot/NAME/key
+/// The subcommands of `ozone sh snapshot`.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Makes a snapshot, at once, whatever the bucket holds
+    /// Create a read-only snapshot of a bucket
+    ///
+    /// No data is copied, so the snapshot is immediate for a bucket of any size.
     Create {
-        /// Such as /volume/bucket
+        /// Address of the bucket, as /VOLUME/BUCKET
         #[arg(value_parser = address::parser())]
         bucket: Address,
-        /// Its name [default: made of the time]
+        /// Name of the snapshot [default: the current UTC time, such as s20261217-093053.123]
         name: Option<String>,
     },
-    /// Describes a snapshot
+    /// Show the details of a snapshot
     Info {
-        /// Such as /volume/bucket
+        /// Address of the bucket, as /VOLUME/BUCKET
         #[arg(value_parser = address::parser())]
         bucket: Address,
-        /// Its name
+        /// Name of the snapshot
         name: String,
     },
-    /// Lists a bucket's snapshots
+    /// List the snapshots of a bucket
     #[command(visible_alias = "ls")]
     List {
-        /// Such as /volume/bucket
+        /// Address of the bucket, as /VOLUME/BUCKET
         #[arg(value_parser = address::parser())]
         bucket: Address,
-        /// Only those whose names begin so
+        /// List only snapshots whose names start with this prefix
         #[arg(short, long, default_value = "")]
         prefix: String,
-        /// Only those behind this one
+        /// List only snapshots whose names sort after this one
         #[arg(short, long, default_value = "")]
         start: String,
         #[command(flatten)]
         pages: Pages,
     },
-    /// Gives a snapshot another name
+    /// Rename a snapshot
     Rename {
-        /// Such as /volume/bucket
+        /// Address of the bucket, as /VOLUME/BUCKET
         #[arg(value_parser = address::parser())]
         bucket: Address,
-        /// Its name
+        /// Current name of the snapshot
         name: String,
-        /// The new one
+        /// New name of the snapshot
         to: String,
     },
-    /// Deletes a snapshot; what only it showed is freed in the background
+    /// Delete a snapshot
+    ///
+    /// Data that only this snapshot references is freed in the background.
     Delete {
-        /// Such as /volume/bucket
+        /// Address of the bucket, as /VOLUME/BUCKET
         #[arg(value_parser = address::parser())]
         bucket: Address,
-        /// Its name
+        /// Name of the snapshot
         name: String,
     },
-    /// Shows what changed from one snapshot to a later one: - deleted, R renamed, + created, M modified
+    /// Show the changes between two snapshots, or between a snapshot and the bucket
+    ///
+    /// Each line starts with the type of change: `+` (created), `-` (deleted), `M` (modified) or `R` (renamed).
     #[command(visible_alias = "snapshotDiff")]
     Diff {
-        /// Such as /volume/bucket
+        /// Address of the bucket, as /VOLUME/BUCKET
         #[arg(value_parser = address::parser())]
         bucket: Address,
-        /// The earlier one
+        /// Name of the earlier snapshot
         from: String,
-        /// The later one [default: the bucket as it is]
+        /// Name of the later snapshot; if omitted, compare with the bucket's current state
         #[arg(default_value = "")]
         to: String,
-        /// Taken for Ozone's scripts: the report always comes at once
+        /// Ignored, because the report is always printed immediately; accepted for compatibility with Apache Ozone
         #[arg(short = 'r', long)]
         get_report: bool,
     },
@@ -92,7 +98,7 @@ impl Command {
                 at(cluster, &bucket, async |at| {
                     let info =
                         at.client.create_snapshot(&at.context(), om::CreateSnapshot { bucket: address, name }).await?;
-                    Ok(output.show(&Snapshot::from(&info), || format!("snapshot {} is made", info.name))?)
+                    Ok(output.show(&Snapshot::from(&info), || format!("snapshot {} created", info.name))?)
                 })
             }
             Self::Info { bucket, name } => {
@@ -112,7 +118,7 @@ impl Command {
                 at(cluster, &bucket, async |at| {
                     let request = om::RenameSnapshot { bucket: address, name: name.clone(), to };
                     let info = at.client.rename_snapshot(&at.context(), request).await?;
-                    Ok(output.show(&Snapshot::from(&info), || format!("snapshot {name} is now {}", info.name))?)
+                    Ok(output.show(&Snapshot::from(&info), || format!("snapshot {name} renamed to {}", info.name))?)
                 })
             }
             Self::Delete { bucket, name } => {
@@ -120,7 +126,7 @@ impl Command {
                 at(cluster, &bucket, async |at| {
                     let request = om::DeleteSnapshot { bucket: address, name: name.clone() };
                     at.client.delete_snapshot(&at.context(), request).await?;
-                    Ok(output.line(format_args!("snapshot {name} is deleted"))?)
+                    Ok(output.line(format_args!("snapshot {name} deleted"))?)
                 })
             }
             Self::Diff { bucket, from, to, get_report: _ } => {
@@ -131,7 +137,7 @@ impl Command {
     }
 }
 
-/// As Ozone names a snapshot that got no name: `s20261217-093053.123`.
+/// Returns the default snapshot name for the current time, in Apache Ozone's format: `s20261217-093053.123`.
 fn name_of_now() -> String {
     let digits: String =
         Utc::from_ms(Env::system().clock.now_ms()).to_string().chars().filter(char::is_ascii_digit).collect();
@@ -210,14 +216,14 @@ fn describe(info: &om::SnapshotInfo) -> String {
     ])
 }
 
-/// A snapshot as JSON has it; the names are Ozone's.
+/// The JSON output for a snapshot. The field names are Apache Ozone's.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Snapshot<'a> {
     volume_name: &'a str,
     bucket_name: &'a str,
     name: &'a str,
-    /// Milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     creation_time: u64,
     snapshot_status: &'static str,
     snapshot_path: String,

@@ -1,4 +1,4 @@
-//! `ozone sh token`: delegation tokens, in a credentials file that Hadoop's clients read.
+//! `ozone sh token`: manages delegation tokens, which it stores in a credentials file that Hadoop clients can read.
 
 use std::collections::BTreeSet;
 use std::net::ToSocketAddrs;
@@ -15,32 +15,34 @@ use serde_json::json;
 use crate::connect::{ClusterArgs, Needs};
 use crate::render::{self, Output};
 
-/// Operations on delegation tokens
+/// The subcommands of `ozone sh token`.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Gets a token for 24 hours, and writes it to a file for HADOOP_TOKEN_FILE_LOCATION
+    /// Get a delegation token and write it to a credentials file
+    ///
+    /// The token is valid for 24 hours. To use it, set HADOOP_TOKEN_FILE_LOCATION to the file's path.
     Get {
-        /// Gateways as clients name them: hdfs://, ofs:// or webhdfs://, then HOST:PORT or a name service
+        /// Gateway URIs as clients use them: hdfs://, ofs:// or webhdfs://, followed by HOST:PORT or a name service
         #[arg(required = true, value_name = "URI")]
         gateways: Vec<String>,
-        /// Who may renew it; '' for nobody [default: its owner]
+        /// User who may renew the token, or '' to forbid renewal [default: the token's owner]
         #[arg(short, long, value_name = "USER")]
         renewer: Option<String>,
         #[command(flatten)]
         file: TokenFile,
     },
-    /// Makes a token valid for the next 24 hours, up to 7 days in all; for its renewer
+    /// Renew a token for another 24 hours, up to 7 days in total (renewer only)
     Renew(TokenFile),
-    /// Ends a token; for its owner or its renewer
+    /// Cancel a token (owner or renewer only)
     Cancel(TokenFile),
-    /// Shows what a token says, and its secret form for `delegation=` of WebHDFS
+    /// Print a token's details and its secret value for the `delegation` parameter of WebHDFS
     Print(TokenFile),
 }
 
-// Where a token is kept.
+// The option that names the credentials file.
 #[derive(Args, Debug)]
 pub struct TokenFile {
-    /// The credentials file
+    /// Path of the Hadoop credentials file
     #[arg(short = 't', long = "token", value_name = "FILE", default_value = "ozone.token")]
     path: PathBuf,
 }
@@ -70,7 +72,7 @@ impl Command {
                 cluster.run(Needs::Om, None, |at| async move {
                     Ok(at.client.cancel_token(&at.context(), om::CancelToken { identifier, password }).await?)
                 })?;
-                Ok(output.line(format!("the token in {} is cancelled", file.path.display()))?)
+                Ok(output.line(format!("token in {} canceled", file.path.display()))?)
             }
             Self::Print(file) => print(output, &file.read()?),
         }
@@ -89,7 +91,7 @@ impl TokenFile {
         Ok(write_private(&self.path, &encode_credentials(&tokens.collect::<Vec<_>>()))?)
     }
 
-    /// Reads the first token of a filesystem.
+    /// Reads the first HDFS or WebHDFS token in the file.
     fn read(&self) -> Result<Token> {
         let failure = || format!("cannot read a delegation token from `{}`", self.path.display());
         let tokens = decode_credentials(&std::fs::read(&self.path).with_context(failure)?).with_context(failure)?;
@@ -116,7 +118,7 @@ fn print(output: Output, token: &Token) -> Result<()> {
     Ok(output.show(&value, || render::pairs(facts))?)
 }
 
-/// Kinds and services by which clients look for a token.
+/// The pairs of token kind and service name under which Hadoop clients look up a token.
 type Services = BTreeSet<(&'static str, String)>;
 
 fn services(gateways: &[String]) -> Result<Services> {
@@ -125,11 +127,11 @@ fn services(gateways: &[String]) -> Result<Services> {
         let (kind, scheme, rest) = match uri.split_once("://") {
             Some(("hdfs" | "ofs", rest)) => (HDFS_KIND, "hdfs", rest),
             Some(("webhdfs" | "http", rest)) => (WEBHDFS_KIND, "webhdfs", rest),
-            _ => return Err(Error::invalid(format!("`{uri}`: hdfs://, ofs:// or webhdfs:// is needed")).into()),
+            _ => return Err(Error::invalid(format!("invalid URI `{uri}`: expected hdfs, ofs or webhdfs")).into()),
         };
         let authority = rest.split('/').next().unwrap_or_default();
         if authority.contains(':') {
-            // Java's client looks for the IP address by default, others for the name.
+            // By default the Java client looks up a token by IP address, and other clients by host name.
             let addresses = authority.to_socket_addrs().with_context(|| format!("cannot resolve `{authority}`"))?;
             services.extend(addresses.map(|address| (kind, address.to_string())));
             services.insert((kind, authority.to_owned()));

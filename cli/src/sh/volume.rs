@@ -1,4 +1,4 @@
-//! `ozone sh volume`.
+//! `ozone sh volume`: creates, inspects, updates and deletes volumes.
 
 use anyhow::Result;
 use clap::Subcommand;
@@ -13,65 +13,65 @@ use crate::address::{self, Address};
 use crate::connect::{ClusterArgs, Connection};
 use crate::render::{self, Column, Output};
 
-/// Operations on volumes.
+/// The subcommands of `ozone sh volume`.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Makes a volume
+    /// Create a volume
     Create {
-        /// Such as /volume
+        /// Address of the volume, as /VOLUME
         #[arg(value_parser = address::parser())]
         volume: Address,
-        /// Who owns it [default: the caller]
+        /// Owner of the volume [default: the current user]
         #[arg(short, long = "user", visible_alias = "owner", value_name = "USER")]
         user: Option<String>,
         #[command(flatten)]
         quota: NewQuota,
     },
-    /// Describes a volume
+    /// Show a volume's owner, quotas and usage
     Info {
-        /// Such as /volume
+        /// Address of the volume, as /VOLUME
         #[arg(value_parser = address::parser())]
         volume: Address,
     },
-    /// Changes who owns a volume
+    /// Change a volume's owner
     Update {
-        /// Such as /volume
+        /// Address of the volume, as /VOLUME
         #[arg(value_parser = address::parser())]
         volume: Address,
-        /// The new owner
+        /// New owner of the volume
         #[arg(short, long = "user", visible_alias = "owner", value_name = "USER")]
         user: String,
     },
-    /// Limits what a volume may hold
+    /// Set a volume's space or namespace quota
     #[command(name = "setquota")]
     SetQuota {
-        /// Such as /volume
+        /// Address of the volume, as /VOLUME
         #[arg(value_parser = address::parser())]
         volume: Address,
         #[command(flatten)]
         quota: SetQuota,
     },
-    /// Takes limits away
+    /// Remove a volume's space or namespace quota
     #[command(name = "clrquota")]
     ClearQuota {
-        /// Such as /volume
+        /// Address of the volume, as /VOLUME
         #[arg(value_parser = address::parser())]
         volume: Address,
         #[command(flatten)]
         quota: ClearQuota,
     },
-    /// Lists volumes
+    /// List volumes
     #[command(visible_alias = "ls")]
     List {
-        /// Where, such as o3://host:port/
-        #[arg(value_parser = address::parser(), default_value = "/")]
+        /// Cluster to list: o3://HOST:PORT/ for a specific OM, or / for the configured one
+        #[arg(value_parser = address::parser(), value_name = "ADDRESS", default_value = "/")]
         at: Address,
         #[command(flatten)]
         filter: Filter,
     },
-    /// Deletes a volume
+    /// Delete a volume, which must be empty unless `--recursive` is given
     Delete {
-        /// Such as /volume
+        /// Address of the volume, as /VOLUME
         #[arg(value_parser = address::parser())]
         volume: Address,
         #[command(flatten)]
@@ -97,7 +97,7 @@ impl Command {
                         tenant: false,
                     };
                     let info = at.client.create_volume(&at.context(), request).await?;
-                    Ok(output.show(&Volume::from(&info), || format!("volume {} is made", info.name))?)
+                    Ok(output.show(&Volume::from(&info), || format!("volume {} created", info.name))?)
                 })
             }
             Self::Info { volume } => {
@@ -121,7 +121,7 @@ impl Command {
                         delete::empty_volume(&at, name.as_str()).await?;
                     }
                     at.client.delete_volume(&at.context(), om::DeleteVolume { volume: name.to_string() }).await?;
-                    Ok(output.line(format_args!("volume {name} is deleted"))?)
+                    Ok(output.line(format_args!("volume {name} deleted"))?)
                 })
             }
         }
@@ -141,7 +141,7 @@ fn update(cluster: &ClusterArgs, output: Output, volume: &Address, change: om::U
     })
 }
 
-/// A page of volumes behind `start`.
+/// Fetches one page of the volumes whose names sort after `start`.
 pub async fn page(at: &Connection, prefix: &str, start: Vec<u8>, limit: u32) -> Result<Page<om::VolumeInfo>> {
     let start_after = String::from_utf8(start)?;
     let request = om::ListVolumes { prefix: prefix.to_owned(), start_after, limit };
@@ -198,7 +198,7 @@ fn describe(info: &om::VolumeInfo) -> String {
     ])
 }
 
-/// A volume as JSON has it; the names are Ozone's.
+/// The JSON output for a volume. The field names are Apache Ozone's.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Volume<'a> {

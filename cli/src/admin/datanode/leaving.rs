@@ -1,4 +1,5 @@
-//! `ozone admin datanode status`: what datanodes that are to leave, or to be away, still wait for.
+//! `ozone admin datanode status`: shows the progress of datanodes that are being decommissioned or entering
+//! maintenance.
 
 use ozone_client::proto::scm::v1::{NodeInfo, Wait};
 use serde::Serialize;
@@ -6,7 +7,7 @@ use serde::Serialize;
 use super::{place, place_of, uuid};
 use crate::render::{self, Column};
 
-/// Part of the bytes that needed it which do not any more, in percent. None where nothing ever did.
+/// Returns the percentage of bytes that no longer depend on the datanode, or `None` if no bytes ever did.
 pub(super) fn percent_done(node: &NodeInfo) -> Option<u64> {
     let all = node.bytes_at_first.max(node.bytes_left);
     (all > 0).then(|| (all - node.bytes_left) * 100 / all)
@@ -31,8 +32,8 @@ pub(super) fn describe(nodes: &[NodeInfo]) -> String {
     let mut text = render::table(&columns, nodes.iter().map(row));
     for node in nodes.iter().filter(|node| !node.waits.is_empty()) {
         let ends = match node.waits.iter().any(|wait| wait.needs_admin) {
-            true => "does not end by itself",
-            false => "waits",
+            true => "cannot finish without an admin's action",
+            false => "is waiting",
         };
         text.push_str(&format!("\n{} {ends}:\n", place(node)));
         node.waits.iter().for_each(|wait| text.push_str(&format!("  {}\n", line(wait))));
@@ -51,19 +52,19 @@ fn line(wait: &Wait) -> String {
             text.push_str(&format!(" ({what} {})", names.join(", ")));
         }
     };
-    list("waits for", wait.on.iter().map(place_of).collect());
+    list("waiting for", wait.on.iter().map(place_of).collect());
     list("such as", wait.some.iter().map(|id| format!("#{id}")).collect());
     text
 }
 
-/// A reason as JSON has it.
+/// The JSON output for one reason why a datanode is still waiting.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Reason {
     reason: String,
     text: String,
     needs_admin: bool,
-    /// Of those that were looked at; 0 where it concerns all.
+    /// Number of affected containers among the ones examined, or 0 if the reason applies to all.
     containers: u32,
     bytes: u64,
     #[serde(rename = "containerIDs")]
@@ -115,10 +116,11 @@ mod tests {
         };
         let text = describe(std::slice::from_ref(&node));
         assert!(text.contains("3 of 12    2.00 KiB  75 %"), "{text}");
-        let reasons = "\nh:1 does not end by itself:\n  2 containers, 2.00 KiB: no room (such as #7, #9)\n  1 container, 0 B: being closed (waits for h:2)\n";
+        let reasons = "\nh:1 cannot finish without an admin's action:\n  2 containers, 2.00 KiB: no room \
+                       (such as #7, #9)\n  1 container, 0 B: being closed (waiting for h:2)\n";
         assert!(text.ends_with(reasons), "{text}");
         node.waits.remove(0);
-        assert!(describe(std::slice::from_ref(&node)).contains("\nh:1 waits:\n"));
+        assert!(describe(std::slice::from_ref(&node)).contains("\nh:1 is waiting:\n"));
         node.waits.clear();
         (node.bytes_left, node.bytes_at_first) = (0, 0);
         assert_eq!((describe(std::slice::from_ref(&node)).lines().count(), percent_done(&node)), (2, None));

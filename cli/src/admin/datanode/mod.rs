@@ -1,4 +1,4 @@
-//! `ozone admin datanode`.
+//! `ozone admin datanode`: lists datanodes, and takes them out of service or back into it.
 
 mod leaving;
 mod usage;
@@ -15,35 +15,40 @@ use serde::Serialize;
 use crate::connect::{ClusterArgs, Needs};
 use crate::render::{self, Column, Output};
 
-/// Operations on datanodes.
+/// The subcommands of `ozone admin datanode`.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Lists the datanodes that ever registered
+    /// List all datanodes that have registered, including dead ones
     List(Which),
-    /// Shows how full datanodes are
+    /// Show the capacity and disk usage of datanodes
     #[command(name = "usageinfo")]
     UsageInfo(usage::UsageArgs),
-    /// Takes datanodes out of the cluster, once all that they hold is elsewhere
+    /// Remove datanodes permanently, after copying their replicas to other datanodes
+    ///
+    /// The command returns at once. Use `ozone admin datanode status decommission` to follow the progress.
     Decommission {
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Lets datanodes be away for a while: what has too few other copies is copied first
+    /// Take datanodes out of service temporarily
+    ///
+    /// The SCM first copies the containers that would have too few replicas without these datanodes. Use `ozone admin
+    /// datanode status maintenance` to follow the progress.
     Maintenance {
         #[command(flatten)]
         nodes: Nodes,
-        /// Hours from now, or a time such as 90s, after which they count again; 0 = until recommissioned
+        /// Duration of the maintenance, in hours or with a unit such as 90min; 0 means until `recommission`
         #[arg(long, default_value = "0", value_name = "HOURS", value_parser = hours)]
         end: TimeSpan,
     },
-    /// Puts datanodes into service again
+    /// Return datanodes to service from decommissioning or maintenance
     Recommission {
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Shows datanodes that are on their way out of service, and what they still wait for
+    /// Show the progress of decommissioning or maintenance, and what it is waiting for
     Status {
-        /// Of which kind
+        /// Operation whose progress to show
         #[arg(value_enum, default_value = "decommission")]
         kind: Leaving,
         #[command(flatten)]
@@ -51,19 +56,19 @@ pub enum Command {
     },
 }
 
-/// Some of all datanodes.
+/// Options that filter datanodes.
 #[derive(Args, Default, Debug)]
 pub struct Which {
-    /// Only the datanode of this id
+    /// Show only the datanode with this ID
     #[arg(long, visible_aliases = ["uuid", "node-id"], value_name = "UUID")]
     id: Option<DatanodeId>,
-    /// Only those of this host, or host:port
+    /// Show only datanodes with this host name or IP address, or with this HOST:PORT
     #[arg(long, visible_aliases = ["address", "hostname"], value_name = "HOST")]
     ip: Option<String>,
-    /// Only those of this health
+    /// Show only datanodes in this health state
     #[arg(long, visible_alias = "node-state", value_enum, ignore_case = true, value_name = "STATE")]
     health: Option<Health>,
-    /// Only those of which admins want this
+    /// Show only datanodes in this operational state
     #[arg(long, value_enum, ignore_case = true, value_name = "STATE")]
     operational_state: Option<Operation>,
 }
@@ -77,50 +82,50 @@ impl Which {
     }
 }
 
-/// Datanodes by name.
+/// The datanodes that a command applies to.
 #[derive(Args, Debug)]
 pub struct Nodes {
-    /// Ids, addresses (host:port), or hosts with one datanode
+    /// Datanodes, each given by ID, by HOST:PORT, or by host if it runs only one datanode
     #[arg(required = true, value_name = "DATANODE")]
     nodes: Vec<String>,
 }
 
-/// Why datanodes leave.
+/// An operation that takes a datanode out of service.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum Leaving {
-    /// For good
+    /// Permanent removal from the cluster
     Decommission,
-    /// For a while
+    /// Temporary removal from service
     Maintenance,
 }
 
-/// How a datanode is, by its heartbeats.
+/// A datanode's health, as determined from its heartbeats.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum Health {
-    /// It reports
+    /// Sends heartbeats
     Healthy,
-    /// It was silent for a while; nothing new is placed on it
+    /// Has missed heartbeats, and gets no new replicas
     Stale,
-    /// Its replicas count as lost
+    /// Has missed heartbeats for so long that its replicas count as lost
     Dead,
 }
 
-/// What admins want of a datanode.
+/// A datanode's operational state, which admins control.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum Operation {
-    /// It takes containers
+    /// In normal operation
     #[value(name = "IN_SERVICE")]
     InService,
-    /// It is to leave for good
+    /// Its replicas are being copied for permanent removal
     #[value(name = "DECOMMISSIONING")]
     Decommissioning,
-    /// It may be switched off for good
+    /// Can be shut down permanently
     #[value(name = "DECOMMISSIONED")]
     Decommissioned,
-    /// It is to be away for a while
+    /// Is being prepared for maintenance
     #[value(name = "ENTERING_MAINTENANCE")]
     EnteringMaintenance,
-    /// It may be switched off for a while
+    /// Can be shut down temporarily
     #[value(name = "IN_MAINTENANCE")]
     InMaintenance,
 }
@@ -184,7 +189,7 @@ impl Command {
     }
 }
 
-/// A bare number is one of hours, as Ozone has it.
+/// Parses a duration. A number without a unit means hours, as in Apache Ozone.
 fn hours(text: &str) -> Result<TimeSpan, String> {
     match text.parse::<u32>() {
         Ok(hours) => Ok(TimeSpan::secs(u64::from(hours) * 3600)),
@@ -192,7 +197,7 @@ fn hours(text: &str) -> Result<TimeSpan, String> {
     }
 }
 
-/// `ozone admin printTopology`.
+/// Runs `ozone admin printTopology`.
 pub fn print_topology(cluster: &ClusterArgs, output: Output) -> Result<()> {
     cluster.run(Needs::Scm, None, async |at| {
         let mut nodes = at.client.scm()?.list_nodes(&at.context(), ListNodes::default()).await?.nodes;
@@ -212,7 +217,7 @@ fn describe_topology(nodes: &[NodeInfo]) -> String {
         Column::Text("DATANODE"),
     ];
     let row = |node: &NodeInfo| {
-        // A host is a machine of its own where nothing else is said.
+        // If no machine is configured, each host counts as a separate machine.
         let machine = if node.machine.is_empty() { "-" } else { &node.machine };
         let state = [&node.health, &node.operation].map(String::clone);
         [vec![node.rack.clone(), machine.to_owned(), place(node)], state.into(), vec![uuid(node)]].concat()
@@ -237,13 +242,13 @@ fn is_on(node: &NodeInfo, host: &str) -> bool {
     node.address.as_ref().is_some_and(|address| address.host == host)
 }
 
-/// The one datanode of an id, address or host.
+/// Returns the single datanode whose ID, address or host is `name`.
 fn find<'a>(nodes: &'a [NodeInfo], name: &str) -> Result<&'a NodeInfo> {
     let mut found = nodes.iter().filter(|node| uuid(node) == name || place(node) == name || is_on(node, name));
     match (found.next(), found.next()) {
         (Some(node), None) => Ok(node),
-        (None, _) => bail!("no datanode is called `{name}`: `datanode list` shows their ids and addresses"),
-        _ => bail!("`{name}` has several datanodes: name one by its id or address"),
+        (None, _) => bail!("datanode `{name}` not found; `datanode list` shows the IDs and addresses"),
+        _ => bail!("`{name}` matches several datanodes; specify one by its ID or address"),
     }
 }
 
@@ -281,7 +286,7 @@ fn describe(nodes: &[NodeInfo]) -> String {
     )
 }
 
-/// How many disk volumes a datanode has of each class of media: `1 SSD, 4 HDD (1 failed)`.
+/// Formats the number of a datanode's disk volumes by media type, such as `1 SSD, 4 HDD (1 failed)`.
 fn disks(node: &NodeInfo) -> String {
     let of = |media| node.volumes.iter().filter(|volume| volume.media() == media).count();
     let classes = [(Media::Ssd, " SSD"), (Media::Hdd, " HDD"), (Media::Unspecified, "")];
@@ -293,7 +298,7 @@ fn disks(node: &NodeInfo) -> String {
     }
 }
 
-/// A datanode as JSON has it; the names are Ozone's where it has the thing.
+/// The JSON output for a datanode. Fields that Apache Ozone also has use its names.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Node {
@@ -301,7 +306,7 @@ struct Node {
     host_name: String,
     port: u32,
     network_location: String,
-    /// The computer that it shares with others, as admins say.
+    /// The physical machine that the datanode shares with others, if one is configured.
     #[serde(skip_serializing_if = "String::is_empty")]
     machine: String,
     health_state: String,
@@ -312,10 +317,10 @@ struct Node {
     corrupt_blocks: u64,
     containers_left: u32,
     bytes_left: u64,
-    /// Of the bytes that needed it where it is to leave.
+    /// Progress of decommissioning or of entering maintenance, by bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     percent_done: Option<u64>,
-    /// What it waits for where it is to leave; of `status` only.
+    /// The reasons why that operation has not finished. Only `status` fills this in.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     waits: Vec<leaving::Reason>,
     version: String,

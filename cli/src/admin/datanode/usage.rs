@@ -1,4 +1,4 @@
-//! `ozone admin datanode usageinfo`: how full datanodes are.
+//! `ozone admin datanode usageinfo`: shows the capacity and disk usage of datanodes.
 
 use std::cmp::Reverse;
 
@@ -9,24 +9,24 @@ use serde::Serialize;
 use super::{Which, place, uuid};
 use crate::render::{self, Column};
 
-/// Which datanodes, in which order.
+/// The arguments of `ozone admin datanode usageinfo`.
 #[derive(Args, Debug)]
 pub struct UsageArgs {
     #[command(flatten)]
     pub(super) which: Which,
-    /// The fullest first
+    /// Sort by disk usage, fullest datanode first
     #[arg(short, long, conflicts_with = "least_used")]
     most_used: bool,
-    /// The emptiest first
+    /// Sort by disk usage, emptiest datanode first
     #[arg(short, long)]
     least_used: bool,
-    /// At most so many
+    /// Maximum number of datanodes to show [default: all]
     #[arg(short, long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     count: Option<u32>,
 }
 
 impl UsageArgs {
-    /// Of those that are meant, the ones to show.
+    /// Returns the usage of `nodes`, sorted and truncated as the options request.
     pub fn choose(&self, nodes: &[NodeInfo]) -> Vec<Usage> {
         let mut all: Vec<Usage> = nodes.iter().map(Usage::from).collect();
         let fullness = |usage: &Usage| (usage.used_percent * 100.0) as u64;
@@ -40,24 +40,24 @@ impl UsageArgs {
     }
 }
 
-/// How full a datanode is, in bytes, as JSON has it.
+/// A datanode's disk usage in bytes, which is also the JSON output.
 #[derive(Clone, PartialEq, Serialize, Debug)]
 #[serde(rename_all = "camelCase")]
 pub struct Usage {
     id: String,
     address: String,
     capacity: u64,
-    /// By containers.
+    /// Bytes used by containers.
     ozone_used: u64,
     remaining: u64,
-    /// By containers and all else.
+    /// Percentage of the capacity that is used, by containers or by any other files.
     used_percent: f64,
     container_count: u32,
 }
 
 impl From<&NodeInfo> for Usage {
     fn from(node: &NodeInfo) -> Self {
-        // What broke takes nothing and has nothing to give.
+        // Failed disk volumes contribute neither capacity nor usage.
         let disks = node.volumes.iter().filter(|volume| !volume.failed);
         let sum = |of: fn(&DiskVolumeReport) -> u64| disks.clone().map(of).sum::<u64>();
         let (capacity, remaining) = (sum(|volume| volume.capacity), sum(|volume| volume.available));
