@@ -1,6 +1,7 @@
-//! The start of the store: all disk volumes are opened side by side, and those that fail or hang are left out.
+//! Starts the store. All disk volumes are opened in parallel, and a volume that fails or hangs is left out.
 //!
-//! Opening a volume may end anywhere, as a crash may end it. So where it meets something that can be mended, a rotten index or a full disk, it is begun anew.
+//! Opening a volume is safe to interrupt at any point, because a crash can do so. After a recoverable error (a corrupt
+//! index or a full disk), the volume is therefore simply opened again from the beginning.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -27,19 +28,21 @@ use crate::replica_state::Replica;
 use crate::store::{Options, Owner, Store, VolumeConfig};
 use crate::volume::{Accesses, DiskVolume, OpenError, OpenIndex};
 
-/// Between two looks whether a disk that is being opened hangs.
+/// Interval between checks for whether a volume hangs while it is being opened.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Memory of the indexes of all volumes: in all, and of that for rows not yet flushed.
+/// Memory budget shared by the indexes of all volumes: the total, and the part of it for unflushed rows.
 const INDEX_CACHE_BYTES: usize = 32 << 20;
 const INDEX_WRITE_BYTES: usize = 16 << 20;
 
 type Opened = Result<(DiskVolume, Vec<Arc<Replica>>), OpenError>;
 
 impl Store {
-    /// Opens the volumes and recovers what a crash left. Waits for the disk, for seconds after a crash.
+    /// Opens the disk volumes, recovers them and starts the store's threads. Blocks on disk I/O, which can take several
+    /// seconds after a crash.
     ///
     /// # Errors
-    /// Where no volume can be used, or one belongs to another cluster or datanode. A volume that fails alone is reported failed.
+    /// Fails if no volume is usable, or if a volume belongs to another cluster or datanode. If only some volumes fail
+    /// to open, the store starts and reports them as failed.
     pub fn open(volumes: Vec<VolumeConfig>, owner: Owner, options: Options, env: Env) -> Result<Self, Error> {
         let memory = Memory::new(INDEX_CACHE_BYTES, INDEX_WRITE_BYTES);
         let open_index = move |path: &Path| -> ozone_kvstore::Result<Arc<dyn ozone_kvstore::Store>> {
@@ -72,7 +75,8 @@ impl Store {
     }
 }
 
-/// Opens volumes and replicas; gives what the threads will own.
+/// Opens the volumes and their replicas. Returns the shared state, and the segment writers and maintenance workers that
+/// still need threads.
 fn open_parts(
     configs: &[VolumeConfig],
     owner: &Owner,
@@ -82,9 +86,10 @@ fn open_parts(
 ) -> Result<(Arc<Shared>, Vec<Lane>, Vec<Upkeep>), Error> {
     let mut slots = Vec::new();
     let mut replicas: BTreeMap<ContainerId, Arc<Replica>> = BTreeMap::new();
-    // A crash while one moved to another volume leaves two, and so does a disk that had failed and comes back.
+    // A container can have two local replicas after a crash during a move between volumes, or after a failed disk comes
+    // back.
     let mut seconds = Vec::new();
-    // Each disk has its own pace.
+    // Each volume is opened on its own thread, so that a slow disk does not delay the others.
     let begin = |(number, config): (usize, &VolumeConfig)| {
         let (config, owner, env, open_index) = (config.clone(), *owner, env.clone(), open_index.clone());
         let queue_bytes = options.lane_queue_bytes;
@@ -111,7 +116,11 @@ fn open_parts(
             }
             Err(OpenError::Foreign(error)) => return Err(error),
             Err(OpenError::Failed(error)) => {
-                tracing::error!(volume = %config.path.display(), %error, "a disk volume cannot be used");
+                tracing::error!(
+                    volume = %config.path.display(),
+                    %error,
+                    "failed to open a disk volume; starting without it"
+                );
                 slots.push(Slot::Failed { path: config.path.clone(), why: error.message });
             }
         }
@@ -121,15 +130,15 @@ fn open_parts(
         Slot::InUse(_) => None,
     });
     if !slots.iter().any(|slot| matches!(slot, Slot::InUse(_))) {
-        let why = why.unwrap_or_else(|| "none is set".into());
-        return Err(Error::new(ErrorCode::VolumeFailed, format!("no disk volume can be used: {why}")));
+        let why = why.unwrap_or_else(|| "none is configured".into());
+        return Err(Error::new(ErrorCode::VolumeFailed, format!("no usable disk volume: {why}")));
     }
     let shared = Arc::new(Shared::new(owner.datanode, env.clock.clone(), options, slots, replicas));
-    // LIMIT: a disk that begins to hang just now holds the start up.
+    // LIMIT: a disk that starts to hang at this point blocks startup.
     for second in seconds {
         relocate::settle_second(&shared, &second);
     }
-    // Damaged ones close by themselves.
+    // Corrupt replicas close without a command from the SCM.
     shared.all().iter().for_each(|replica| shared.may_close(replica));
     let mut lanes = Vec::new();
     for volume in shared.volumes() {
@@ -139,54 +148,55 @@ fn open_parts(
     Ok((shared, lanes, upkeeps))
 }
 
-/// A volume that a thread of its own opens.
+/// A volume that is being opened on its own thread.
 struct Opening {
     accesses: Arc<Accesses>,
     opened: mpsc::Receiver<Opened>,
 }
 
 impl Opening {
-    /// `open` is given a disk all of whose accesses are noted.
+    /// Runs `open` on a new thread, with a disk that records every access so that a hang can be detected.
     fn begin(env: Env, open: impl FnOnce(&Env, &Arc<Accesses>) -> Opened + Send + 'static) -> Result<Self, Error> {
         let accesses = Arc::new(Accesses::new(env.clock.clone()));
         let (env, noted) = (Env { disk: accesses.watch(env.disk), ..env }, accesses.clone());
         let (tell, opened) = mpsc::sync_channel(1);
-        // One that was given up, and comes to an end after all, is closed again.
+        // If the open finishes after it has timed out, the send fails and the volume is closed again.
         let thread =
             std::thread::Builder::new().name("open-volume".into()).spawn(move || drop(tell.send(open(&env, &noted))));
-        thread.map_err(|error| Error::internal(format!("start a thread: {error}")))?;
+        thread.map_err(|error| Error::internal(format!("failed to start a thread to open a disk volume: {error}")))?;
         Ok(Self { accesses, opened })
     }
 
-    /// Waits however long it takes, unless it comes to no further access within `timeout`. So what it waits for in the index, which notes none, counts as well.
+    /// Waits for the result for as long as the open makes progress. Fails if no new disk access starts within
+    /// `timeout`. This also detects a hang inside the index, whose accesses are not recorded.
     fn wait(self, timeout: Duration) -> Opened {
         let failed = |text: String| Err(OpenError::Failed(Error::new(ErrorCode::VolumeFailed, text)));
-        // At one look alone it may be this process that stood still.
+        // A timeout must be seen twice in a row, because the whole process may have been suspended.
         let mut was_late = false;
         loop {
             match self.opened.recv_timeout(LOOK_EVERY) {
                 Ok(opened) => return opened,
-                Err(RecvTimeoutError::Disconnected) => return failed("the thread that opened it panicked".into()),
+                Err(RecvTimeoutError::Disconnected) => return failed("the thread opening the volume panicked".into()),
                 Err(RecvTimeoutError::Timeout) => {}
             }
             let stuck = self.accesses.since_latest();
             if was_late && stuck >= timeout {
-                return failed(format!("it hangs: its opening has not gone on for {} s", stuck.as_secs()));
+                return failed(format!("timeout: opening the volume made no progress for {} s", stuck.as_secs()));
             }
             was_late = stuck >= timeout;
         }
     }
 }
 
-/// Opens a volume and its replicas, with a new index where the old one turns out to be damaged.
+/// Opens a volume and recovers its replicas. Rebuilds the index if it turns out to be corrupt.
 fn recovered(env: &Env, open: impl Fn() -> Result<DiskVolume, OpenError>) -> Opened {
     let recover = |volume: &DiskVolume| open_replicas(volume, env.clock.now_ms()).map_err(OpenError::Failed);
     let mut volume = open()?;
     let mut found = recover(&volume);
     if found.is_err() && volume.index.is_rotten() {
-        tracing::error!(volume = %volume.path.display(), "the block index is damaged; it is made anew from the segments");
+        tracing::warn!(volume = %volume.path.display(), "the block index is corrupt; rebuilding it from the segments");
         volume.mark_rotten_index();
-        // Before another is opened in its place.
+        // The old index must be closed before a new one is opened at the same path.
         drop(volume);
         volume = open()?;
         found = recover(&volume);
@@ -197,12 +207,16 @@ fn recovered(env: &Env, open: impl Fn() -> Result<DiskVolume, OpenError>) -> Ope
     Ok((volume, found))
 }
 
-/// Tries again for as long as the disk is full, each time with another slice of the space that was kept back.
+/// Retries `attempt` while the disk is full, releasing one more slice of the reserved space each time.
 fn out_of_reserve(config: &VolumeConfig, env: &Env, attempt: impl Fn() -> Opened) -> Opened {
     for _ in 0..SLICES {
         match attempt() {
             Err(OpenError::Failed(error)) if error.code == ErrorCode::DiskFull => {
-                tracing::warn!(volume = %config.path.display(), %error, "a disk volume had no room to be opened; it is tried again");
+                tracing::warn!(
+                    volume = %config.path.display(),
+                    %error,
+                    "failed to open a full disk volume; releasing reserved space and retrying"
+                );
                 Reserve::new(env.disk.clone(), config.path.clone(), config.reserved_bytes).give_up_slice();
             }
             opened => return opened,
@@ -213,7 +227,7 @@ fn out_of_reserve(config: &VolumeConfig, env: &Env, attempt: impl Fn() -> Opened
 
 #[cfg(test)]
 impl Store {
-    /// A store whose lanes and background run when the test says so.
+    /// Opens a store without starting threads. The test runs the segment writers and maintenance workers itself.
     pub(crate) fn open_by_hand(
         configs: &[VolumeConfig],
         owner: &Owner,

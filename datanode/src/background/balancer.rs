@@ -1,8 +1,10 @@
-//! Moves closed replicas from fuller to emptier disk volumes of this datanode, slowly. As HDFS's disk balancer, but by itself.
+//! The disk balancer: slowly moves closed replicas from fuller to emptier disk volumes of this datanode. It resembles
+//! the HDFS disk balancer, but runs automatically.
 //!
-//! Replicas stay on the class of media that they are on: they may have been asked to be there.
+//! A replica stays on its media class, because its writer may have requested that class.
 //!
-//! New ones go where there is most room, so that disks fill alike; a disk that was added, or replaced, has to be filled by moving.
+//! New replicas go to the volume with the most free space, so disks normally fill evenly. Moves are needed to fill a
+//! disk that was added or replaced.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,12 +18,13 @@ use crate::replica::relocate;
 use crate::throttle::BandwidthLimiter;
 use crate::volume::DiskVolume;
 
-/// How often it is looked whether there is something to do.
+/// Interval between checks for work while the balancer is idle.
 const TICK: Duration = Duration::from_secs(10);
-/// What the steps of a move are given, in which lanes do their part. Deletes wait meanwhile.
+/// Pause between the steps of a move, in which the segment writers do their part. It is short because deletes wait
+/// during a move.
 const NEXT: Duration = Duration::from_millis(10);
 
-/// Space of a disk volume in use, bytes.
+/// Capacity and free space of a healthy disk volume, in bytes.
 #[derive(Clone, Copy, Debug)]
 struct Space {
     volume: usize,
@@ -30,7 +33,7 @@ struct Space {
 }
 
 impl Space {
-    /// Part of it that is taken, by whomever, once `bytes` more are.
+    /// Returns the used fraction of the file system, including other users' files, after adding `bytes`.
     fn fullness(&self, bytes: i64) -> f64 {
         1.0 - (self.available as f64 - bytes as f64) / self.capacity as f64
     }
@@ -44,8 +47,10 @@ struct Movable {
     bytes: u64,
 }
 
-/// What to move next, and to which disk volume: where one is fuller or emptier than all together by more than `threshold`, the largest replica of the fullest that does
-/// not make the emptiest the fuller one. Pure.
+/// Chooses the next replica to move and its target volume. Has no side effects.
+///
+/// A move is needed if a volume's utilization differs from the overall utilization by more than `threshold`. The move
+/// takes the largest replica from the fullest volume that does not make the emptiest volume the fuller of the two.
 fn plan(volumes: &[Space], replicas: &[Movable], threshold: f64) -> Option<(ContainerId, usize)> {
     let by_fullness = |a: &&Space, b: &&Space| a.fullness(0).total_cmp(&b.fullness(0));
     let (emptiest, fullest) = (volumes.iter().min_by(by_fullness)?, volumes.iter().max_by(by_fullness)?);
@@ -63,11 +68,11 @@ fn plan(volumes: &[Space], replicas: &[Movable], threshold: f64) -> Option<(Cont
     Some((largest.container, emptiest.volume))
 }
 
-/// See the module.
+/// Moves replicas between the disk volumes of this datanode, one at a time.
 pub(crate) struct Balancer {
     shared: Arc<Shared>,
     pace: BandwidthLimiter,
-    /// What could not be moved, for whatever reason: all others have their turn before it.
+    /// Replicas that failed to move. They are retried only after all other candidates.
     passed_over: BTreeSet<ContainerId>,
 }
 
@@ -77,7 +82,7 @@ impl Balancer {
         Self { shared, pace, passed_over: BTreeSet::new() }
     }
 
-    /// Works until the store stops.
+    /// Runs until the store stops.
     pub(crate) fn run(mut self) {
         loop {
             let pause = if relocate::go_on(&self.shared) {
@@ -93,7 +98,7 @@ impl Balancer {
         }
     }
 
-    /// Copies the next replica, where one is to be moved. False where there is nothing to do for now.
+    /// Copies the next replica that should move. Returns `false` if there is nothing to do for now.
     pub(crate) fn step(&mut self) -> bool {
         let Self { shared, pace, passed_over } = self;
         if shared.relocation.lock().is_some() {
@@ -168,7 +173,7 @@ mod tests {
     }
 
     proptest! {
-        /// Moves end, and leave no disk off by more than the threshold and the smallest replica.
+        /// Balancing terminates, and leaves no disk further from the average than the threshold plus one replica.
         #[test]
         fn disks_become_even(sizes in proptest::collection::vec((0..4_usize, 1..50_u64), 1..60), capacities in proptest::collection::vec(1..4_u64, 4)) {
             let mut replicas: Vec<Movable> =
@@ -183,7 +188,7 @@ mod tests {
                 replicas.iter_mut().find(|replica| replica.container == container).unwrap().volume = target;
             }
             let spaces = spaces(&replicas);
-            prop_assert_eq!(plan(&spaces, &replicas, 0.01), None, "it ends");
+            prop_assert_eq!(plan(&spaces, &replicas, 0.01), None, "balancing must terminate");
             let fullness: Vec<f64> = spaces.iter().map(|space| space.fullness(0)).collect();
             let off = fullness.iter().copied().fold(0.0, f64::max) - fullness.iter().copied().fold(1.0, f64::min);
             prop_assert!(off <= 0.02 + 2.0 * 50.0 / 3000.0, "{fullness:?}");

@@ -1,8 +1,9 @@
-//! Giving space back: pages of large blocks are punched out, segments without anything live are removed, sparse segments of small
-//! records are written again without what is dead.
+//! Reclaims the space of deleted blocks. Compaction punches holes for the pages of large blocks, removes segments
+//! without live records, and rewrites sparse segments of small records without their dead records.
 //!
 //! Only ended segments are removed or rewritten, so an active segment with much dead space is ended first. A rewritten
-//! one stays for a while, for reads that were planned before. [`crate::volume::pressure`] decides which segments are worth it.
+//! segment is kept for a while, for reads that were planned before the rewrite. [`crate::volume::pressure`] decides
+//! which segments are worth compacting.
 
 use std::io::IoSlice;
 use std::sync::Arc;
@@ -23,25 +24,25 @@ use crate::volume::DiskVolume;
 use crate::volume::pressure::{Action, Pressure};
 use crate::volume::write_queue::{Done, Job, Refused};
 
-/// Holes punched before others get their turn.
+/// Maximum number of holes punched in one batch.
 const HOLES_STEP: usize = 256;
-/// Bytes written at a time.
+/// Size of the write buffer for a rewritten segment.
 const WRITE_BYTES: usize = 1 << 20;
-/// Blocks moved in the index at a time: writers wait meanwhile.
+/// Maximum number of records relocated in one index update. Writers wait during each update.
 const MOVE_STEP: usize = 512;
 
-/// A segment that has to go.
+/// A segment that is waiting to be removed.
 pub(crate) struct Doomed {
     pub replica: Arc<Replica>,
     pub segment: u32,
-    /// When nothing pointed to it any more.
+    /// The time since which the index no longer refers to the segment, in UTC milliseconds.
     pub since_ms: u64,
 }
 
-/// What there is to give back of a replica's segments.
+/// The segments from which space can be reclaimed.
 #[derive(Default)]
 pub(crate) struct Sparse {
-    /// Nothing of them is live.
+    /// Segments without live records.
     pub dead: Vec<Doomed>,
     /// Segments that are worth rewriting.
     pub candidates: Vec<Candidate>,
@@ -61,7 +62,8 @@ impl Candidate {
     }
 }
 
-/// Punches pages of deleted blocks out, but for those of `held`. True where there are more.
+/// Punches one batch of holes for the pages of deleted blocks, skipping the container `moving`. Returns `true` if more
+/// holes may remain.
 ///
 /// # Errors
 /// `VolumeFailed`, `DiskFull`.
@@ -79,21 +81,21 @@ pub(crate) fn punch(shared: &Shared, volume: &DiskVolume, held: Option<Container
         let file = volume.files.get(&replica, hole.segment, segment.paged);
         match file.and_then(|file| file.punch_hole(hole.start, hole.length)) {
             Ok(()) => punched += hole.length,
-            // Some file systems cannot: the space comes back with the segment.
+            // Some file systems cannot punch holes. The space is then freed when the segment is removed.
             Err(error) if error.kind() == std::io::ErrorKind::Unsupported => {}
-            Err(error) => return Err(volume.write_error("give pages back", &error)),
+            Err(error) => return Err(volume.write_error("punch a hole in a segment", &error)),
         }
     }
     let mut edit = volume.index.edit();
     edit.punched(&holes);
     edit.commit()?;
-    // Only now: after an error all of them are punched again.
+    // Count the space only after the commit, because after an error all these holes are punched again.
     volume.gave_back(punched);
     Ok(holes.len() == HOLES_STEP)
 }
 
-/// Adds the dead and the sparse segments of a replica to `found`, and has the lanes end active ones that will be either.
-/// `doomed` are the segments that already wait for their removal.
+/// Adds a replica's dead and sparse segments to `found`. If an active segment would be dead or sparse once ended, asks
+/// its segment writer to end it. `obsolete` lists the segments that are already waiting for removal.
 pub(crate) fn survey(
     shared: &Arc<Shared>,
     volume: &DiskVolume,
@@ -107,7 +109,7 @@ pub(crate) fn survey(
         (totals.segments.clone(), totals.overhead.clone())
     };
     for (number, segment) in segments {
-        // Such a segment is marked active although no lane appends to it.
+        // An obsolete segment is marked active although no segment writer appends to it.
         let is_doomed = || doomed.iter().any(|old| old.segment == number && Arc::ptr_eq(&old.replica, replica));
         match pressure.action(&segment, overhead.get(&number).copied().unwrap_or(0)) {
             Action::End if !is_doomed() => end_active(shared, volume, replica, segment.paged),
@@ -120,7 +122,8 @@ pub(crate) fn survey(
     }
 }
 
-/// Has a lane end its active segment of a replica; the lane then asks for another survey.
+/// Asks a segment writer to end its active segment of a replica. The writer then schedules the replica for another
+/// compaction check.
 fn end_active(shared: &Arc<Shared>, volume: &DiskVolume, replica: &Arc<Replica>, paged: bool) {
     let is_settled = {
         let state = replica.state.lock();
@@ -132,7 +135,7 @@ fn end_active(shared: &Arc<Shared>, volume: &DiskVolume, replica: &Arc<Replica>,
     let (shared, container) = (shared.clone(), replica.id);
     let done: Done = Box::new(move |ended| match ended {
         Err(error) if will_pass(&error) => shared.note_sparse(container),
-        Err(error) => tracing::debug!(%container, %error, "a sparse segment was not ended"),
+        Err(error) => tracing::debug!(%container, %error, "failed to end a sparse segment"),
         Ok(()) => {}
     });
     let queue = if paged { &volume.bulk } else { &volume.small };
@@ -141,17 +144,18 @@ fn end_active(shared: &Arc<Shared>, volume: &DiskVolume, replica: &Arc<Replica>,
     }
 }
 
-/// Removes segments that nothing points to.
+/// Removes segments that the index no longer refers to.
 ///
 /// # Errors
-/// `VolumeFailed`; `DiskFull` where the index or a manifest could not be written: segments of other replicas are removed all the same.
+/// `VolumeFailed`. `DiskFull` if the index or a manifest could not be written; after a failed manifest write, the
+/// segments of other replicas are still removed.
 pub(crate) fn remove(shared: &Shared, volume: &DiskVolume, doomed: &[Doomed]) -> Result<(), Error> {
     if doomed.is_empty() {
         return Ok(());
     }
-    // ORDER: the index is durable as of now before any of them goes. It has no log: one of before a segment was rewritten would still count
-    // what lay there, copies replayed over it do not take all of that away (a tombstone known already changes nothing), and the
-    // segment would be missed.
+    // ORDER: flush the index before removing any segment. The index has no write-ahead log, so after a crash a state
+    // from before the rewrite would still count records in the old segment. Replaying the copies does not clear all
+    // those counts (a known tombstone changes nothing), so recovery would report the segment as missing.
     volume.flush_index(shared.clock.boot())?;
     let mut outcome = Ok(());
     for doomed in doomed {
@@ -163,19 +167,20 @@ pub(crate) fn remove(shared: &Shared, volume: &DiskVolume, doomed: &[Doomed]) ->
     outcome
 }
 
-/// The index is durable.
+/// Removes one segment. The caller must have flushed the index.
 fn remove_one(shared: &Shared, volume: &DiskVolume, replica: &Arc<Replica>, number: u32) -> Result<(), Error> {
     let segment = {
         let mut totals = replica.totals.lock();
         let Some(segment) = totals.segments.get_mut(&number).filter(|segment| segment.row.live == 0) else {
             return Ok(());
         };
-        // Nobody else looks at it from now on, nor does the manifest name it.
+        // Marking the segment active hides it from compaction and leaves it out of the manifest.
         segment.active = true;
         *segment
     };
-    // ORDER: the manifest names it no more before it goes, or the next start would miss it; and before the index forgets it, since a full disk may have no room for a manifest:
-    // then it is found again.
+    // ORDER: update the manifest before removing the file, or the next startup would report the segment as missing.
+    // Also update it before the index: if the disk is too full for the manifest, the index still lists the segment and
+    // the removal is retried.
     if replica.state.lock().phase == Phase::Closed {
         shared.save_closed(volume, replica)?;
     }
@@ -186,18 +191,18 @@ fn remove_one(shared: &Shared, volume: &DiskVolume, replica: &Arc<Replica>, numb
     volume.files.forget(replica.id, number);
     let path = replica.segment_path(number, segment.paged);
     let removed = volume.disk.remove_file(&path).and_then(|()| volume.disk.sync_dir(&replica.dir));
-    removed.map_err(|error| volume.error(format_args!("remove a segment: {error}")))?;
+    removed.map_err(|error| volume.error(format_args!("failed to remove a segment: {error}")))?;
     volume.gave_back(segment.row.applied);
     metrics::counter!("ozone_datanode_segments_removed_total").increment(1);
     Ok(())
 }
 
-/// Records gathered for the new segment.
+/// Buffers the records that are written to a new segment.
 struct Output<'a> {
     file: &'a dyn DiskFile,
     number: u32,
     bytes: Vec<u8>,
-    /// Where `bytes` go.
+    /// File offset at which `bytes` will be written.
     start: u64,
     end: u64,
 }
@@ -223,8 +228,8 @@ impl Output<'_> {
     }
 }
 
-/// Copies the live records of a segment into a new one, points the index there, and adds the old one to `doomed`.
-/// If the segment turns out to be damaged, the replica is quarantined instead.
+/// Copies the live records of a segment into a new segment, points the index at the copies, and adds the old segment to
+/// `obsolete`. If the segment turns out to be corrupt, quarantines the replica instead.
 ///
 /// # Errors
 /// `VolumeFailed`; `DiskFull` if there is no space for the copy.
@@ -237,7 +242,7 @@ pub(crate) fn rewrite(
     let (replica, number) = (&candidate.replica, candidate.number);
     let (now, live) = (shared.clock.boot(), candidate.segment.row.live);
     if volume.make_room(now, live).is_err() {
-        // Unflushed index rows count against the room, and nothing else flushes them while writes are refused.
+        // Unflushed index rows count as used space, and nothing else flushes them while writes are refused.
         volume.flush_index(now)?;
         volume.make_room(now, live)?;
     }
@@ -256,7 +261,7 @@ pub(crate) fn rewrite(
         shared.quarantine(volume, replica, Damage::of_bytes(what.clone()));
         return Ok(());
     }
-    // Active, so that nobody else looks at it.
+    // The new segment is marked active, which hides it from compaction and from the manifest.
     let target = replica.totals.lock().allocate(false, true);
     let path = replica.segment_path(target, false);
     let outcome = copy(shared, volume, replica, &*file, found.records, target);
@@ -264,8 +269,10 @@ pub(crate) fn rewrite(
         Ok(Some((moved, end))) => (moved, end),
         Ok(None) | Err(_) => {
             replica.totals.lock().segments.remove(&target);
-            let _ =
-                volume.disk.remove_file(&path).inspect_err(|error| tracing::debug!(%error, "a segment not used stays"));
+            let _ = volume
+                .disk
+                .remove_file(&path)
+                .inspect_err(|error| tracing::debug!(%error, "failed to remove an unused segment"));
             return outcome.map(drop);
         }
     };
@@ -277,17 +284,18 @@ pub(crate) fn rewrite(
     let overhead = moved.1.saturating_sub(moved.0.iter().map(live).sum());
     replica.totals.lock().overhead.insert(target, overhead);
     switch(volume, replica, number, target, moved.0, moved.1)?;
-    // ORDER: before the manifest, for which a full disk may have no room; the removal writes the manifest again.
+    // ORDER: record this before writing the manifest, which can fail on a full disk. The removal writes the manifest
+    // again.
     doomed.push(Doomed { replica: replica.clone(), segment: number, since_ms: shared.clock.now_ms() });
     if replica.state.lock().phase == Phase::Closed {
         shared.save_closed(volume, replica)?;
     }
-    tracing::info!(container = %replica.id, from = number, to = target, bytes = moved.1, "a sparse segment was rewritten");
+    tracing::info!(container = %replica.id, from = number, to = target, bytes = moved.1, "rewrote a sparse segment");
     metrics::counter!("ozone_datanode_segments_compacted_total").increment(1);
     Ok(())
 }
 
-/// A copied record, and where it was.
+/// The header of a copied record, and the record's position in the old segment.
 type Moved = (Header, u64);
 
 fn copy(
@@ -321,9 +329,9 @@ fn copy(
         if header.kind.has_payload() && !header.payload_matches(&payload) {
             shared.changes.corrupt(crate::store::CorruptBlock {
                 block: header.block,
-                what: "its bytes are not what was written, found when its segment was rewritten".into(),
+                what: "checksum mismatch, found during compaction".into(),
             });
-            shared.quarantine(volume, replica, Damage::of_bytes(format!("block {} is damaged", header.block)));
+            shared.quarantine(volume, replica, Damage::of_bytes(format!("block {} is corrupt", header.block)));
             return Ok(None);
         }
         let copied = output.add(&header, &payload).map_err(failed)?;
@@ -331,13 +339,13 @@ fn copy(
     }
     output.flush().map_err(failed)?;
     let end = output.end;
-    file.sync_data().map_err(|error| volume.error(format_args!("sync a rewritten segment: {error}")))?;
+    file.sync_data().map_err(|error| volume.error(format_args!("failed to sync a rewritten segment: {error}")))?;
     let end = write_end(&*file, replica.id, target, end).map_err(failed)?;
     volume.took(end);
     Ok(Some((moved, end)))
 }
 
-/// Whether a record is to be kept.
+/// Returns whether a record must be kept in the rewritten segment.
 fn matters(volume: &DiskVolume, header: &Header) -> Result<bool, Error> {
     let here = Place { segment: header.segment, position: header.position };
     Ok(match header.kind {
@@ -346,12 +354,12 @@ fn matters(volume: &DiskVolume, header: &Header) -> Result<bool, Error> {
             volume.index.block(header.block)?.is_some_and(|row| row.ended_in == Some(header.segment))
         }
         Kind::Tombstone | Kind::Discard => true,
-        // The lane of small records has no chunks.
+        // Segments of small records contain no chunks.
         Kind::Chunk | Kind::End | Kind::Fill => false,
     })
 }
 
-/// Points the index at the copies, where it still points at what was copied.
+/// Points the index at the copied records, unless a row no longer refers to the original record.
 fn switch(
     volume: &DiskVolume,
     replica: &Arc<Replica>,
@@ -379,10 +387,10 @@ fn switch(
     if let Some(segment) = segments.get_mut(&target) {
         segment.active = false;
     }
-    // Nobody but who removes it looks at it from now on.
+    // Hide the old segment from everything except its removal.
     if let Some(segment) = segments.get_mut(&from) {
         segment.active = true;
     }
-    // What was deleted while it was copied is dead in the copy; the next look finds it.
+    // Blocks that were deleted during the rewrite are dead space in the new segment. The next check finds them.
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! What happens in the background of each disk volume: closing, verifying what readers complained of, giving space back, watching space, keeping recovery short.
+//! Background maintenance of one disk volume. It closes and removes replicas, verifies blocks that readers reported as
+//! corrupt, reclaims space, monitors free space, and flushes the index to keep recovery short.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,33 +23,34 @@ use crate::volume::DiskVolume;
 use crate::volume::pressure::Pressure;
 use crate::volume::tasks::Todo;
 
-/// How often it is looked whether the disk takes writes, where nobody may have had any for it.
+/// Interval between test writes, which detect a failed disk even if no client writes to it.
 const PROBE_EVERY: Duration = Duration::from_secs(60);
-/// How often space and closing replicas are looked at.
+/// Interval between checks of free space and of closing replicas.
 const TICK: Duration = Duration::from_secs(1);
-/// What a full disk had no room for is tried again after so long.
+/// Delay before retrying work that failed because the disk was full.
 const RETRY_MS: u64 = 10_000;
-/// Live bytes copied by compaction in one turn, so that closing and removing replicas do not wait long for it.
+/// Maximum live bytes that compaction copies in one tick, so that closing and removing replicas do not wait long.
 const REWRITE_BYTES_MAX: u64 = 256 << 20;
-/// The index is flushed once its unflushed rows take this much: what a crash makes recovery scan is bounded by it.
+/// The index is flushed once its unflushed rows reach this size. This limits how much recovery scans after a crash.
 const INDEX_UNFLUSHED_MAX: u64 = 16 << 20;
 
-/// The background's state. Owned by its thread.
+/// The state of one disk volume's maintenance thread.
 pub(crate) struct Upkeep {
     shared: Arc<Shared>,
     pub(crate) volume: Arc<DiskVolume>,
-    /// Looked at with every tick.
+    /// Replicas that are waiting to close. They are checked on every tick.
     closing: BTreeSet<ContainerId>,
     sparse: BTreeSet<ContainerId>,
     doomed: Vec<Doomed>,
-    /// Replicas of which a full disk had no room to give something back, and when that is tried again.
+    /// Replicas whose compaction failed because the disk was full. They are retried at `retry_ms`.
     refused: BTreeSet<ContainerId>,
     retry_ms: Option<u64>,
-    /// As of the last turn.
+    /// The volume's space pressure at the last tick.
     pressure: Pressure,
-    /// See [`Todo::discarded`].
+    /// Unregistered replicas whose files must still be deleted, each with the earliest time for that in UTC
+    /// milliseconds.
     discarded: Vec<(Arc<Replica>, u64)>,
-    /// When the disk was last seen to take writes.
+    /// The time of the last test write.
     probed: Duration,
 }
 
@@ -59,7 +61,7 @@ fn is_pending(deadline_ms: u64, now_ms: u64) -> bool {
 
 impl Upkeep {
     pub(crate) fn new(shared: Arc<Shared>, volume: Arc<DiskVolume>) -> Self {
-        // What a crash left to be given back.
+        // Check every replica once, because a crash may have left space to reclaim.
         let here = shared.all().into_iter().filter(|replica| replica.volume == volume.number);
         let sparse = here.map(|replica| replica.id).collect();
         let (closing, refused) = Default::default();
@@ -78,7 +80,7 @@ impl Upkeep {
         }
     }
 
-    /// Works until told to stop, or until the volume fails.
+    /// Runs until the store stops or the volume fails.
     pub(crate) fn run(mut self) {
         while self.volume.failure().is_none() {
             let todo = self.volume.todo.take(TICK);
@@ -90,12 +92,12 @@ impl Upkeep {
         self.end();
     }
 
-    /// Nobody looks after the volume any more, until the next start.
+    /// Ends maintenance of the volume. If the index is corrupt, marks it to be rebuilt at the next startup.
     pub(crate) fn end(&self) {
         self.volume.mark_rotten_index();
     }
 
-    /// Does what is to be done now.
+    /// Runs the given tasks and the periodic checks once.
     pub(crate) fn turn(&mut self, todo: Todo) {
         let (shared, volume) = (self.shared.clone(), self.volume.clone());
         for id in todo.ended {
@@ -107,7 +109,7 @@ impl Upkeep {
         for id in todo.leaving {
             match shared.get(id) {
                 Some(replica) => remove::go_on(&shared, &replica),
-                // It went with its disk.
+                // The replica was lost with its disk volume.
                 None => remove::told(&shared, id, &Ok(())),
             }
         }
@@ -131,11 +133,11 @@ impl Upkeep {
 
     fn watch(&mut self) -> Result<(), Error> {
         let (volume, now) = (&self.volume, self.shared.clock.boot());
-        // Also where only a reader met it.
+        // This also covers corruption that only a read has encountered.
         if volume.index.is_rotten() {
-            return Err(volume.error("its block index is damaged; the next start makes it anew from the segments"));
+            return Err(volume.error("the block index is corrupt; restart the datanode to rebuild it"));
         }
-        volume.refresh_space(now).map_err(|error| volume.error(format_args!("ask for its space: {error}")))?;
+        volume.refresh_space(now).map_err(|error| volume.error(format_args!("failed to query free space: {error}")))?;
         if now.saturating_sub(self.probed) >= PROBE_EVERY {
             self.probed = now;
             volume.probe()?;
@@ -143,12 +145,12 @@ impl Upkeep {
         if volume.index.store().unflushed_bytes() >= INDEX_UNFLUSHED_MAX { volume.flush_index(now) } else { Ok(()) }
     }
 
-    /// A container's replica, where it is on this disk volume.
+    /// Returns a container's replica if it is on this disk volume.
     fn here(&self, container: ContainerId) -> Option<Arc<Replica>> {
         self.shared.get(container).filter(|replica| replica.volume == self.volume.number)
     }
 
-    /// What a full disk has no room for is tried again with the next look.
+    /// Deletes the files of discarded replicas that are due. If the disk is full, the next tick retries.
     fn take_away_discarded(&mut self) {
         let (shared, volume, now_ms) = (&self.shared, &self.volume, self.shared.clock.now_ms());
         self.discarded.retain(|(replica, from_ms)| {
@@ -176,7 +178,7 @@ impl Upkeep {
             return;
         }
         let _compacting = volume.compacting.lock();
-        // Its end has us look at it.
+        // Skip the replica that is moving to another volume. It is scheduled again when the move ends.
         let held = shared.relocation.lock().as_ref().map(Relocation::container);
         let mut found = Sparse::default();
         for id in std::mem::take(&mut self.sparse).into_iter().filter(|id| Some(*id) != held) {
@@ -195,20 +197,20 @@ impl Upkeep {
         }
         let is_due = |doomed: &mut Doomed| now_ms.abs_diff(doomed.since_ms) >= pressure.linger_ms();
         found.dead.extend(self.doomed.extract_if(.., is_due));
-        // What went, or moved to another disk volume, took its segments along.
+        // A replica that was removed or moved to another volume has no segments here any more.
         found.dead.retain(|doomed| shared.is_current(&doomed.replica));
         self.doomed.extend(found.dead.extract_if(.., |doomed| Some(doomed.replica.id) == held));
         if let Err(error) = compaction::remove(&shared, &volume, &found.dead) {
             shared.fail(&volume, &error);
-            // Where that was for want of room, it has another turn.
+            // If the disk was full, the removal is retried on a later tick.
             self.doomed.extend(found.dead);
         } else if !found.dead.is_empty() {
-            // There may be room for the rewrites that lacked it.
+            // The freed space may be enough for the deferred rewrites.
             self.sparse.append(&mut self.refused);
         }
     }
 
-    /// Rewrites the sparsest segments first, because each one frees room for the next.
+    /// Rewrites the sparsest segments first, because each one frees space for the next.
     fn rewrite(&mut self, mut candidates: Vec<Candidate>) {
         candidates.sort_by_key(Candidate::live_ppm);
         let (mut copied, mut refused_bytes) = (0, u64::MAX);
@@ -230,26 +232,31 @@ impl Upkeep {
         }
     }
 
-    /// The disk had no room for what gives space back, which is tried again without another delete; or it failed.
+    /// Handles an error from reclaiming space. A disk failure takes the volume out of use. If the disk is only full,
+    /// the work is retried later, even if no further delete arrives.
     fn failed(&mut self, error: &Error) {
         self.shared.fail(&self.volume, error);
         let retry_ms = self.shared.clock.now_ms() + RETRY_MS;
         self.retry_ms.get_or_insert(retry_ms);
     }
 
-    /// Reads a block that a reader found wrong, and quarantines its replica where it is.
+    /// Verifies a block that was reported as corrupt, and quarantines its replica if the report is correct.
     fn verify(&self, block: BlockId, offset: u64) {
         let Some(replica) = self.here(block.container()) else { return };
         let volume = &*self.volume;
         match first_bad(volume, &replica, block) {
             Ok(None) => {
-                tracing::warn!(%block, offset, "a reader found a block wrong that is right here: damaged on its way, or deleted");
+                tracing::warn!(
+                    %block,
+                    offset,
+                    "a block reported as corrupt is intact or deleted; it may have been corrupted in transit"
+                );
             }
             Ok(Some(what)) if self.is_mended(&replica, block) => {
-                tracing::error!(%block, what, "the index was wrong about a block; its rows are made anew from the segments");
+                tracing::warn!(%block, what, "rebuilt the corrupt index rows of a block from the segments");
             }
             Ok(Some(what)) => {
-                tracing::error!(%block, what, "a block is damaged");
+                tracing::error!(%block, what, "a block is corrupt; quarantining its replica");
                 metrics::counter!("ozone_datanode_corrupt_blocks_total").increment(1);
                 self.shared.changes.corrupt(CorruptBlock { block, what: what.clone() });
                 self.shared.quarantine(volume, &replica, Damage::of_bytes(format!("block {block}: {what}")));
@@ -258,7 +265,11 @@ impl Upkeep {
         }
     }
 
-    /// Whether the index alone was wrong about a block, and is right now. All headers of the container are read for that; so not where only bytes rotted, nor once it is to be replaced.
+    /// Tries to repair a block by rebuilding its index rows. Returns `true` if only the index was wrong and is now
+    /// correct.
+    ///
+    /// The repair reads all record headers of the container. It is therefore skipped if only the payload is corrupt, or
+    /// if the replica is already going to be replaced.
     fn is_mended(&self, replica: &Replica, block: BlockId) -> bool {
         let is_kept = {
             let state = replica.state.lock();
@@ -270,13 +281,13 @@ impl Upkeep {
         };
         is_kept
             && mended().unwrap_or_else(|error| {
-                tracing::warn!(%block, %error, "the records of a damaged block could not be looked for");
+                tracing::warn!(%block, %error, "failed to search the segments for the records of a corrupt block");
                 false
             })
     }
 }
 
-/// What is wrong with a final block as the disk has it.
+/// Verifies a final block as it is stored on disk, and describes the first problem found.
 ///
 /// # Errors
 /// `VolumeFailed`.
@@ -298,7 +309,8 @@ fn first_wrong(volume: &DiskVolume, replica: &Replica, block: BlockId, depth: De
     }
 }
 
-/// What is wrong with a final block, as readers get it, from the page cache perhaps, or as the disk has it.
+/// Verifies a final block and describes the first problem found. Checks the block first as readers get it, possibly
+/// from the page cache, and then as it is stored on disk.
 ///
 /// # Errors
 /// `VolumeFailed`.
@@ -309,7 +321,7 @@ pub(crate) fn first_bad(volume: &DiskVolume, replica: &Replica, block: BlockId) 
         for record in source.records(block, &row)? {
             let header = source.header(block, record.place, record.length)?;
             if let Some(at) = source.first_bad_window(&header)? {
-                return Ok(Some(format!("bytes from {} on are not what was written", record.offset + at)));
+                return Ok(Some(format!("checksum mismatch at offset {}", record.offset + at)));
             }
         }
         Ok(None)

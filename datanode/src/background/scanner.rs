@@ -1,13 +1,16 @@
-//! Reads all closed replicas of a disk volume, slowly, again and again: what nobody reads rots unseen, and copies help only while others are sound.
+//! The scanner: slowly and repeatedly reads all closed replicas of a disk volume. Without it, corruption in data that
+//! is never read would go unnoticed until no healthy replica is left to repair from.
 //!
-//! In two rounds that go side by side, each with half of the time while the other has something to do:
-//! - **metadata**, every few hours: the manifest, and whether each block's record is where the index says, and what it says;
-//! - **data**, every few days: all of their bytes.
+//! Two scans run concurrently. While both have work, each gets half of the time:
+//! - The **metadata** scan runs every few hours. It checks the manifest, and that each block's record has the location
+//!   and header that the index lists.
+//! - The **data** scan runs every few days. It verifies every byte.
 //!
-//! What looks wrong is handed to the background as if a reader had complained. It looks again, while nobody moves segments, has the index say what the records say, and where that does not
-//! help quarantines the replica; the SCM has it replaced. A manifest is written again from what is known.
+//! A suspect block is handed to the maintenance thread as if a reader had reported it. That thread verifies the block
+//! again while no segments move, and rebuilds its index rows from the records. If that does not help, it quarantines
+//! the replica, and the SCM replaces it. A corrupt manifest is rewritten from the state in memory.
 //!
-//! How far a round is, is kept in a file of the volume, so that a restart goes on there.
+//! Each scan saves its progress in a file on the volume, and resumes from there after a restart.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,22 +26,22 @@ use crate::segment::verify::{Checker, Depth};
 use crate::throttle::BandwidthLimiter;
 use crate::volume::DiskVolume;
 
-/// How often it is looked whether there is something to do.
+/// Interval between checks for work while the scanner is idle.
 const TICK: Duration = Duration::from_secs(1);
 
-/// How often it is written down how far a round is: a restart reads again what was read since.
+/// Interval between saves of a scan's progress. A restart repeats the work done since the last save.
 const SAVE_EVERY: Duration = Duration::from_secs(10);
 
-/// How far a round over the volume is.
+/// The progress of the current pass over the volume.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 struct Turn {
     begun_ms: u64,
-    /// The last container that was read.
+    /// ID of the last container that was scanned.
     done: u64,
 }
 
 impl Turn {
-    /// As it was left; from the front where that is not known.
+    /// Loads the saved progress. Starts from the beginning if the file is missing or invalid.
     fn load(volume: &DiskVolume, file: &str) -> Self {
         let bytes = volume.disk.read(&volume.path.join(file)).unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
@@ -52,12 +55,16 @@ impl Turn {
     fn save(self, volume: &DiskVolume, file: &str) {
         let text = format!("{} {}\n", self.begun_ms, self.done);
         if let Err(error) = volume.disk.write_atomic(&volume.path.join(file), text.as_bytes()) {
-            tracing::debug!(volume = %volume.path.display(), %error, "a restart will begin the scan anew");
+            tracing::debug!(
+                volume = %volume.path.display(),
+                %error,
+                "failed to save scan progress; a restart will repeat part of the scan"
+            );
         }
     }
 }
 
-/// One of the two.
+/// The state of the metadata scan or the data scan.
 struct Round {
     depth: Depth,
     file: &'static str,
@@ -65,13 +72,15 @@ struct Round {
     checker: Checker,
     turn: Turn,
     saved: Duration,
-    /// The newest container when it began, or was taken up again. Later ones are read as they close, but keep no round waiting that is due.
+    /// The highest container ID when this pass started or resumed. Later containers are scanned as they close, but do
+    /// not delay the next pass once it is due.
     last: u64,
-    /// Bytes read while the other had something to do, too; or what could have been read in that time, where the disk was slower.
+    /// Bytes read while the other scan also had work. If the disk was slower than the bandwidth limit, the bytes that
+    /// the limit allowed in that time.
     read: u64,
 }
 
-/// See the module.
+/// Runs the metadata scan and the data scan of one disk volume.
 pub(crate) struct Scanner {
     shared: Arc<Shared>,
     pub(crate) volume: Arc<DiskVolume>,
@@ -98,7 +107,7 @@ impl Scanner {
         Self { shared, volume, rounds, pace }
     }
 
-    /// Works until the store stops or the volume fails.
+    /// Runs until the store stops or the volume fails.
     pub(crate) fn run(mut self) {
         loop {
             let pause = match self.step() {
@@ -115,7 +124,7 @@ impl Scanner {
         }
     }
 
-    /// Reads the next replica. False where there is nothing to do for now.
+    /// Scans the next replica. Returns `false` if there is nothing to do for now.
     pub(crate) fn step(&mut self) -> Result<bool, Error> {
         let Self { shared, volume, rounds, pace } = self;
         rounds.sort_by_key(|round| round.read);
@@ -123,14 +132,14 @@ impl Scanner {
             if rounds[at].step(shared, volume, pace)? {
                 return Ok(true);
             }
-            // Who rests has nothing to make up for.
+            // An idle scan earns no credit for later.
             rounds.iter_mut().for_each(|round| round.read = 0);
         }
         Ok(false)
     }
 }
 
-/// The highest id of a container here.
+/// Returns the highest container ID on this datanode.
 fn newest(shared: &Shared) -> u64 {
     shared.all().iter().map(|replica| replica.id.get()).max().unwrap_or(0)
 }
@@ -143,13 +152,13 @@ impl Round {
             closed && replica.volume == volume.number && replica.id.get() > self.turn.done
         };
         let now_ms = shared.clock.now_ms();
-        // A round that a wrong clock dated in the future must not put off the next one.
+        // A pass that a wrong clock dated in the future must not postpone the next one.
         let is_due = now_ms.abs_diff(self.turn.begun_ms) >= self.interval_ms;
         let next = match shared.all().into_iter().find(is_next).filter(|next| !is_due || next.id.get() <= self.last) {
             Some(replica) => {
                 let (began, before) = (shared.clock.boot(), self.read);
                 let is_whole = self.read(shared, volume, pace, &replica)?;
-                // Headers are few bytes and many seeks: by bytes alone they would take all of the time.
+                // Headers are few bytes but many seeks. Counting only bytes would give the metadata scan all the time.
                 let seconds = shared.clock.boot().saturating_sub(began).as_secs_f64();
                 self.read =
                     self.read.max(before.saturating_add((seconds * shared.options.scan_bandwidth as f64) as u64));
@@ -172,7 +181,7 @@ impl Round {
         Ok(next.is_some())
     }
 
-    /// Reads a replica; false where the store stops before its end.
+    /// Scans one replica. Returns `false` if the store stopped before the end.
     fn read(
         &mut self,
         shared: &Shared,
@@ -191,24 +200,27 @@ impl Round {
         let mut is_right = true;
         let is_whole = self.checker.replica(&source, &source, &mut pace, |block, offset| {
             is_right = false;
-            // One that went meanwhile cannot be read.
+            // A read error is expected if the replica was removed during the scan.
             if shared.is_current(replica) {
                 shared.suspect(block, offset);
             }
         })?;
         if is_whole && self.depth == Depth::Header {
             match shared.check_manifest(volume, replica) {
-                // The next round finds it again.
+                // The next pass retries.
                 Err(error) if will_pass(&error) => {}
                 checked => checked?,
             }
-            // Where nothing changed meanwhile, nor is about to, all blocks were seen.
+            // If the replica did not change during the scan and no update is in progress, the scan must have seen every
+            // block.
             let now = replica.totals.lock().counts;
             let is_same = is_right && counts == Some(now) && shared.is_current(replica);
             if is_same && self.checker.seen != (now.blocks, now.used) {
                 let (blocks, bytes) = self.checker.seen;
-                let why =
-                    format!("the index knows {blocks} blocks of {bytes} bytes, not {} of {}", now.blocks, now.used);
+                let why = format!(
+                    "the index lists {blocks} blocks of {bytes} bytes; expected {} of {}",
+                    now.blocks, now.used
+                );
                 shared.quarantine(volume, replica, Damage::of_index(why));
             }
         }
@@ -228,7 +240,7 @@ mod tests {
 
     const LENGTHS: [usize; 5] = [1, 300, 5_000, 20_000, 40_000];
 
-    /// Closed, with blocks of all sizes, of which some were deleted.
+    /// Returns a fixture with a closed replica that has blocks of all sizes, some of them deleted.
     fn filled(seed: u64) -> World {
         let mut world = World::new(seed);
         for local in 1..=24 {
@@ -246,7 +258,7 @@ mod tests {
         world
     }
 
-    /// A whole turn; what is found is looked into.
+    /// Runs a full pass of both scans and verifies the suspect blocks. Returns the replica's state.
     fn scan(world: &mut World) -> ReplicaState {
         let shared = world.store().shared().clone();
         let volume = shared.volumes().next().unwrap().clone();
@@ -290,7 +302,7 @@ mod tests {
         for seed in 0..40 {
             let rng = SeededRng::new(seed);
             let mut world = filled(seed);
-            assert_eq!(scan(&mut world), ReplicaState::Closed, "nothing is wrong yet");
+            assert_eq!(scan(&mut world), ReplicaState::Closed, "nothing is corrupt yet");
             let files = world.segments();
             let file = &files[rng.below(files.len() as u64) as usize];
             let length = world.disk.open(file, false).unwrap().len().unwrap();
@@ -306,7 +318,7 @@ mod tests {
                     harmless += 1;
                 }
             }
-            assert_eq!(world.store().usage()[0].failed, None, "the rest of the disk is as good as before");
+            assert_eq!(world.store().usage()[0].failed, None, "the volume must stay in use");
         }
         assert!(found > 10 && harmless > 2, "{found} {harmless}");
     }
@@ -325,7 +337,7 @@ mod tests {
         let are_at = |scanner: &Scanner, done| scanner.rounds.iter().all(|round| round.turn.done == done);
         let mut first = scanner(&world);
         assert!(first.step().unwrap() && first.step().unwrap());
-        assert!(are_at(&first, 1), "both of them, in turn");
+        assert!(are_at(&first, 1), "the two scans take turns");
         drop(first);
         world.restart();
         let mut second = scanner(&world);
@@ -334,7 +346,7 @@ mod tests {
         assert!(are_at(&second, 2));
     }
 
-    /// Only the round in which no bytes are read.
+    /// Runs a full pass of the metadata scan only. Returns the replica's state.
     fn scan_metadata(world: &mut World) -> ReplicaState {
         let shared = world.store().shared().clone();
         let volume = shared.volumes().next().unwrap().clone();
@@ -369,7 +381,7 @@ mod tests {
             assert_eq!(scan_metadata(&mut world), ReplicaState::Closed, "{local}: {row:?}");
             assert_eq!(world.rows(), before, "{local}: {row:?}");
         }
-        // The second of two chunks.
+        // Delete the index row for the second of two chunks.
         let mut world = filled(1);
         let before = world.rows();
         let mut batch = Batch::new();

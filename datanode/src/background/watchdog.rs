@@ -1,9 +1,10 @@
-//! Takes disk volumes out of use that hang. The kernel may have an access to a dying disk wait for minutes, or for ever.
+//! The watchdog: takes disk volumes that hang out of use. The kernel can block an access to a failing disk for minutes,
+//! or forever.
 //!
-//! Each volume has threads of its own, so that others go on; what waits for this one is refused.
+//! Each volume has its own threads, so the other volumes keep working. Requests queued for the hung volume are refused.
 //!
-//! LIMIT: a block's row that has to be read from the index of such a disk holds up a thread that serves others as well, and a replica on its way from or to it
-//! all moves between the node's disks.
+//! LIMIT: reading a block's index row from a hung disk blocks a thread that also serves other volumes. A replica that
+//! is moving from or to a hung disk blocks all moves between the datanode's disks.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,12 +13,13 @@ use std::time::Duration;
 use crate::replica::registry::Shared;
 use crate::volume::DiskVolume;
 
-/// How often it is looked.
+/// Interval between checks.
 const TICK: Duration = Duration::from_secs(1);
-/// After so long without a look this process stood still, or the machine slept: nobody was waited for.
+/// A gap of this length between checks means that the process or the machine was suspended. That time does not count as
+/// a hang.
 const STANDSTILL: Duration = Duration::from_secs(10);
 
-/// Works until the store stops.
+/// Runs until the store stops.
 pub(crate) fn run(shared: &Shared) {
     let mut looked = shared.clock.boot();
     while !shared.pause(TICK) {
@@ -25,18 +27,19 @@ pub(crate) fn run(shared: &Shared) {
     }
 }
 
-/// Looks at all volumes, as was done until `last`. Gives the time at which it is done with that.
+/// Checks all volumes for hung accesses. `last_check` is when the previous check ended. Returns when this one ended.
 pub(crate) fn look(shared: &Shared, last: Duration) -> Duration {
     let now = shared.clock.boot();
     let excuse = |volume: &DiskVolume| volume.excused_until_ms.store(now.as_millis() as u64, Ordering::Relaxed);
     if now.saturating_sub(last) > STANDSTILL {
         shared.volumes().for_each(|volume| excuse(volume));
     }
-    // What waits for space does not hang; whoever waited for that in turn goes on only now. What was kept back is theirs.
+    // An index that waits for free space is not hung, and neither are the accesses queued behind it. Refreshing the
+    // space releases reserved space to them.
     for volume in shared.volumes().filter(|volume| volume.index.waits_for_space()) {
         excuse(volume);
         if let Err(error) = volume.refresh_space(now) {
-            tracing::debug!(volume = %volume.path.display(), %error, "the space of a full disk cannot be asked for");
+            tracing::debug!(volume = %volume.path.display(), %error, "failed to query the free space of a full disk");
         }
     }
     let hangs = |volume: &&Arc<DiskVolume>| {
@@ -45,7 +48,7 @@ pub(crate) fn look(shared: &Shared, last: Duration) -> Duration {
     };
     for volume in shared.volumes().filter(|volume| volume.failure().is_none()).filter(hangs) {
         let seconds = volume.accesses.longest().as_secs();
-        let error = volume.error(format_args!("it hangs: an access has taken {seconds} s and goes on"));
+        let error = volume.error(format_args!("timeout: a disk access has been hanging for {seconds} s"));
         shared.fail(volume, &error);
         volume.reads.close();
         [&volume.small, &volume.bulk].into_iter().for_each(|queue| queue.refuse_all(&error));

@@ -1,21 +1,28 @@
-//! The door to container replicas on this node's disk volumes. Everything above it (service, reports) uses these types only.
+//! The store: the API for the container replicas on this datanode's disk volumes. The layers above it (services and
+//! reports) use only these types.
 //!
 //! ```text
-//!  put_small ─┐                       ┌─ small lane ─▶ segments ─▶ index ─▶ done
+//!  put_small ─┐                       ┌─ small writer ─▶ segments ─▶ index ─▶ done
 //!  append ────┼─▶ replica's volume ───┤
-//!  seal ──────┘                       └─ bulk lane  ─▶ segments ─▶ index ─▶ done
-//!  read ───────▶ index ─▶ segment (page cache, or a thread that may wait)
+//!  seal ──────┘                       └─ bulk writer  ─▶ segments ─▶ index ─▶ done
+//!  read ───────▶ index ─▶ segment (page cache, or a blocking thread)
 //! ```
-//! Conventions
-//! - **No method waits for the disk** unless its documentation says so: work is queued for the volume's lanes, and the answer is given to a
-//!   callback on the lane's thread. Callbacks must be short (send to a channel), since others wait behind them. Each is called exactly once.
-//! - Payload is verified against its checksums before it is queued, on the caller's thread; wrong ones are answered `Corrupt`.
-//! - Queues are bounded by bytes; a full one answers `Overloaded` at once.
-//! - A replica is made by its first block, on the volume with the fewest open replicas and most room, of the media asked for where there is such; it records the epoch and members it was made with.
-//! - Epochs: an append or put under an epoch lower than the replica's or lower than a promise made by [`Store::seal`] is answered `StaleEpoch`.
-//! - After a restart no replica takes new blocks or appends (`ContainerNotOpen`); it is reported CLOSING until told to close. Blocks not finished
-//!   stay sealable at the length recovered.
-//! - A failed volume answers `VolumeFailed` for all it held; the others go on.
+//!
+//! # Conventions
+//!
+//! - **No method blocks on disk I/O** unless its documentation says so. Work is queued for the volume's writer threads,
+//!   which pass the result to a callback. Each callback is called exactly once. It must be short (such as a send to a
+//!   channel), because other jobs wait behind it.
+//! - A payload is verified against its checksums on the caller's thread before it is queued. A mismatch fails with
+//!   `Corrupt`.
+//! - Queues are limited in bytes. A full queue fails immediately with `Overloaded`.
+//! - A replica is created by its first block, on the volume with the fewest open replicas and the most free space.
+//!   Volumes of the requested media are preferred. The replica records the epoch and members it was created with.
+//! - An append or put fails with `StaleEpoch` if its epoch is lower than the replica's epoch, or lower than an epoch
+//!   promised by [`Store::seal`].
+//! - After a restart, existing replicas accept no new blocks or appends (`ContainerNotOpen`). They are reported as
+//!   CLOSING until the SCM closes them. Unfinished blocks can still be sealed at their recovered length.
+//! - Operations on the replicas of a failed volume fail with `VolumeFailed`. The other volumes keep working.
 
 mod replicas;
 mod restore;
@@ -50,76 +57,79 @@ pub(crate) use replicas::Standing;
 pub use replicas::{BlockPage, StoredBlock};
 pub use writer::Writer;
 
-/// Blocks of at most this many bytes, in one piece, are packed with others; larger ones get pages of their own.
+/// Maximum size in bytes of a single-frame block that is packed with other records. Larger blocks get their own pages.
 const SMALL_RECORD_MAX: usize = 128 << 10;
-/// What threads of a disk volume that hangs are given to end.
+/// How long shutdown waits for a thread of a hung disk volume.
 const STUCK_PAUSE: Duration = Duration::from_millis(200);
 
-/// A whole block in one piece.
+/// A request to store a whole block in one call.
 #[derive(Clone, Debug)]
 pub struct PutSmall<'a> {
-    /// Its id, never used before.
+    /// The block's ID, which must not have been used before.
     pub block: BlockId,
-    /// The container's epoch that the writer knows.
+    /// The container's epoch as known to the writer.
     pub epoch: u32,
-    /// For where this block makes the replica.
+    /// Settings for the replica, used if this block creates it.
     pub new: NewReplica<'a>,
-    /// When to answer.
+    /// When the write is acknowledged.
     pub durability: Durability,
     /// CRC32C of each 16 KiB window of the payload.
     pub crcs: Vec<u32>,
 }
 
-/// A block that comes in chunks.
+/// A request to open a block that is written in chunks.
 #[derive(Clone, Debug)]
 pub struct OpenBlock<'a> {
-    /// Its id, never used before.
+    /// The block's ID, which must not have been used before.
     pub block: BlockId,
-    /// The container's epoch that the writer knows.
+    /// The container's epoch as known to the writer.
     pub epoch: u32,
-    /// For where this block makes the replica.
+    /// Settings for the replica, used if this block creates it.
     pub new: NewReplica<'a>,
-    /// When [`Writer::finish`] is answered; appends are answered once they are in the page cache.
+    /// When [`Writer::finish`] is acknowledged. Appends are acknowledged once they are in the page cache.
     pub durability: Durability,
 }
 
-/// The pieces of a read, in order.
+/// A read in progress, which returns its chunks in order.
 pub struct ReadPlan {
     shared: Arc<Shared>,
     plan: Plan,
 }
 
 impl ReadPlan {
-    /// The next piece where it is in the page cache; `None` where [`ReadPlan::next_piece`] has to be called on a thread that may wait. Not to be called after the last.
-    /// Its bytes are put into `given`, memory that begins at a page, where there is such and they fit; no others are ever written to it.
+    /// Returns the next chunk if it is in the page cache. If it returns `None`, call [`ReadPlan::next_blocking`] on a
+    /// thread that may block. Must not be called after the last chunk.
+    ///
+    /// If `buffer` is given and large enough, the chunk's bytes are written to it, and nothing else is. The buffer must
+    /// be page-aligned.
     ///
     /// # Errors
-    /// `Corrupt` where a record's header is not what was written; `VolumeFailed` where the disk does not give it.
+    /// `Corrupt` if a record's header is corrupt. `VolumeFailed` if the disk read fails.
     pub fn next_cached(&mut self, given: Option<&mut [u8]>) -> Result<Option<Piece>, Error> {
         let piece = self.plan.next_cached(given);
         piece.inspect_err(|error| self.note(error))
     }
 
-    /// Waits for its turn among the reads that wait for the same disk.
+    /// Waits for a permit to read from the disk. Each volume limits its concurrent blocking reads.
     ///
     /// # Errors
     /// `VolumeFailed`.
     pub async fn turn(&self) -> Result<OwnedSemaphorePermit, Error> {
         let volume = self.plan.volume();
-        let hangs = |_| volume.check().err().unwrap_or_else(|| volume.error("it hangs"));
+        let hangs = |_| volume.check().err().unwrap_or_else(|| volume.error("timeout: the disk is hanging"));
         volume.reads.clone().acquire_owned().await.map_err(hangs)
     }
 
-    /// The next piece, waiting for the disk; else as [`ReadPlan::next_cached`].
+    /// Returns the next chunk like [`ReadPlan::next_cached`], but blocks on the disk if necessary.
     ///
     /// # Errors
-    /// As [`ReadPlan::next_cached`].
+    /// The same as [`ReadPlan::next_cached`].
     pub fn next_piece(&mut self, given: Option<&mut [u8]>) -> Result<Piece, Error> {
         let piece = self.plan.next_piece(given);
         piece.inspect_err(|error| self.note(error))
     }
 
-    /// What goes wrong in reading is looked into.
+    /// Schedules the block for verification if the error suggests corruption or a disk failure.
     fn note(&self, error: &Error) {
         if matches!(error.code, ErrorCode::Corrupt | ErrorCode::VolumeFailed) {
             self.shared.suspect(self.plan.block(), 0);
@@ -127,21 +137,22 @@ impl ReadPlan {
     }
 }
 
-/// All replicas of this node. Shared by reference; safe from any thread.
+/// All replicas of this datanode. Can be shared between threads.
 pub struct Store {
     shared: Arc<Shared>,
-    /// With the disk volume that each works on, where it is one.
+    /// Each thread with its disk volume, or with `None` if it works on all volumes.
     threads: Mutex<Vec<(Option<Arc<DiskVolume>>, std::thread::JoinHandle<()>)>>,
 }
 
-/// Queues a job that was judged.
+/// Queues a job that has been validated and counted as in flight.
 fn submit(shared: &Shared, queue: &Queue, job: Job) -> Result<(), Error> {
     pushed(shared, queue.push(job))
 }
 
-/// Counts a job as no longer on its way, where its queue refused it, and answers it. Its replica's state must not be held.
-fn pushed(shared: &Shared, pushed: Result<(), Refused>) -> Result<(), Error> {
-    let Err(Refused(job, error)) = pushed else { return Ok(()) };
+/// Handles the result of queueing a job. If the queue refused the job, stops counting it as in flight and passes the
+/// error to its callback. The caller must not hold the replica's state lock.
+fn pushed(shared: &Shared, result: Result<(), Refused>) -> Result<(), Error> {
+    let Err(Refused(job, error)) = result else { return Ok(()) };
     let replica = job.replica().clone();
     {
         let mut state = replica.state.lock();
@@ -159,7 +170,7 @@ fn verify(block: BlockId, data: &[u8], crcs: &[u32]) -> Result<(), Error> {
     match first_mismatch(data, crcs) {
         None => Ok(()),
         Some(window) => {
-            let text = format!("block {block}: window {window} of what arrived is not what its checksum says");
+            let text = format!("block {block}: checksum mismatch in window {window} of the received data");
             Err(Error::new(ErrorCode::Corrupt, text))
         }
     }
@@ -184,7 +195,7 @@ impl Store {
         work: impl FnOnce() + Send + 'static,
     ) -> Result<(), Error> {
         let thread = std::thread::Builder::new().name(name).spawn(work);
-        let thread = thread.map_err(|error| Error::internal(format!("no thread for the store: {error}")))?;
+        let thread = thread.map_err(|error| Error::internal(format!("failed to start a store thread: {error}")))?;
         self.threads.lock().push((volume, thread));
         Ok(())
     }
@@ -192,13 +203,17 @@ impl Store {
     /// Stores a whole block.
     ///
     /// # Errors
-    /// `Corrupt` where `crcs` are not those of `data`; `InvalidBlock` where the id was used before; `BlockDeleted`, `StaleEpoch`, `ContainerNotOpen`, `DiskFull` (no
-    /// trace is left), `TooLarge`, `VolumeFailed`, `Overloaded`, `ShuttingDown`.
+    /// `Corrupt` if `crcs` do not match `data`. `InvalidBlock` if the ID was used before. `DiskFull`, which leaves
+    /// nothing behind. Also `BlockDeleted`, `StaleEpoch`, `ContainerNotOpen`, `TooLarge`, `VolumeFailed`, `Overloaded`
+    /// and `ShuttingDown`.
     pub fn put_small(&self, put: PutSmall<'_>, data: Bytes, done: impl FnOnce(Result<(), Error>) + Send + 'static) {
         let judge = || {
             if data.len() > FRAME_PAYLOAD_MAX {
-                let text =
-                    format!("block {}: {} bytes in one piece; at most {FRAME_PAYLOAD_MAX}", put.block, data.len());
+                let text = format!(
+                    "block {}: size {} exceeds the maximum of {FRAME_PAYLOAD_MAX} bytes",
+                    put.block,
+                    data.len()
+                );
                 return Err(Error::new(ErrorCode::TooLarge, text));
             }
             verify(put.block, &data, &put.crcs)?;
@@ -216,16 +231,17 @@ impl Store {
         let queue = if data.len() <= SMALL_RECORD_MAX { &volume.small } else { &volume.bulk };
         let done = Box::new(done);
         let job = Job::Put { replica: replica.clone(), block, epoch, crcs, data, durability, known, done };
-        // ORDER: counted and queued under the hold that judged it. A close in between would find nothing on its way and end without it; a
-        // delete in between would be queued before it, and the lane would put back what was deleted.
+        // ORDER: count and queue the job under the same lock that validated it. Otherwise a concurrent close would see
+        // no job in flight and finish without this block. A concurrent delete would be queued first, and the writer
+        // thread would then bring the deleted block back.
         state.in_flight += 1;
         let queued = queue.push(job);
         drop(state);
-        // What refused it was told to `done`.
+        // If the queue refused the job, `done` has received the error.
         let _ = pushed(&self.shared, queued);
     }
 
-    /// Where a new block goes.
+    /// Returns the replica and volume for a new block, creating the replica if necessary.
     fn place(&self, block: BlockId, epoch: u32, new: NewReplica<'_>, length: u64) -> Result<Place, Error> {
         let replica = self.shared.for_writer(block.container(), epoch, new)?;
         let volume = self.shared.volume_of(&replica)?.clone();
@@ -233,10 +249,10 @@ impl Store {
         Ok((replica, volume))
     }
 
-    /// Opens a block for chunks. Nothing is on disk until the first append.
+    /// Opens a block for writing in chunks. Nothing is written to disk until the first append.
     ///
     /// # Errors
-    /// As [`Store::put_small`].
+    /// The same as [`Store::put_small`].
     pub fn open_block(&self, open: OpenBlock<'_>) -> Result<Writer, Error> {
         let OpenBlock { block, epoch, new, durability } = open;
         let (replica, volume) = self.place(block, epoch, new, 0)?;
@@ -245,25 +261,28 @@ impl Store {
         {
             let (mut state, _) = take_id(&replica, &volume, block, epoch)?;
             if state.writing.contains_key(&block.local()) {
-                return Err(Error::new(ErrorCode::InvalidBlock, format!("block {block} is being written")));
+                return Err(Error::new(ErrorCode::InvalidBlock, format!("block {block} is already being written")));
             }
             state.writing.insert(block.local(), open.clone());
         }
         Ok(Writer::new(self.shared.clone(), volume, replica, open))
     }
 
-    /// Promises durably that nothing below the epoch is taken any more. With a length, cuts the block to it and makes it final; answers its
-    /// length. Repeating a seal is answered as the first. Works on any replica that is not CLOSED, and there on final blocks.
+    /// Durably promises to reject writes to the block below the seal's epoch. If the seal has a length, also truncates
+    /// the block to that length and makes it final. Passes the block's length to `done`.
+    ///
+    /// Repeating a seal gives the same result. In a CLOSED replica, only final blocks can be sealed.
     ///
     /// # Errors
-    /// `StaleEpoch` where a higher epoch was promised, or another length under this one; `BlockNotFound` where it holds less than `length`;
-    /// `BlockDeleted`, `VolumeFailed`, `DiskFull`, `Overloaded`.
+    /// `StaleEpoch` if a higher epoch was promised, or if the block was sealed at another length under this epoch.
+    /// `BlockNotFound` if the block is shorter than `length`. Also `BlockDeleted`, `VolumeFailed`, `DiskFull` and
+    /// `Overloaded`.
     pub fn seal(&self, seal: Seal, done: impl FnOnce(Result<u64, Error>) + Send + 'static) {
         match self.judge_seal(&seal) {
             Err(error) => done(Err(error)),
             Ok((replica, volume)) => {
                 let job = Job::Seal { replica, seal, done: Box::new(done) };
-                // What refused it was told to `done`.
+                // If the queue refused the job, `done` has received the error.
                 let _ = submit(&self.shared, &volume.bulk, job);
             }
         }
@@ -271,11 +290,10 @@ impl Store {
 
     fn judge_seal(&self, seal: &Seal) -> Result<(Arc<Replica>, Arc<DiskVolume>), Error> {
         let block = seal.block;
-        let missing =
-            || Error::new(ErrorCode::BlockNotFound, format!("block {block}: no replica of its container is here"));
+        let missing = || Error::new(ErrorCode::BlockNotFound, format!("block {block}: container replica not found"));
         let replica = match (self.shared.get(block.container()), seal.length) {
             (Some(replica), _) => replica,
-            // The promise must be kept for writes that come first.
+            // Create the replica, so that the promise also applies to writes that arrive after it.
             (None, None) => self.shared.for_writer(block.container(), seal.epoch, NewReplica::default())?,
             (None, Some(_)) => return Err(missing()),
         };
@@ -286,7 +304,7 @@ impl Store {
             return Err(missing());
         }
         if state.phase == Phase::Finishing || state.moving {
-            return Err(busy("its container is just closing, or moving to another disk volume"));
+            return Err(busy("the replica is closing or moving to another disk volume; retry the seal"));
         }
         if state.phase != Phase::Closed {
             let known = !state.take_id(block);
@@ -299,9 +317,9 @@ impl Store {
                     open.state.lock().fenced.get_or_insert(stale);
                 }
                 Some(_) => {}
-                // Its record is on its way through the other lane.
+                // The block's record is still in flight in the other writer thread.
                 None if known && volume.index.block(block)?.is_none() && !volume.index.is_deleted(block)? => {
-                    return Err(busy("it is just being written"));
+                    return Err(busy("a write is in flight; retry the seal"));
                 }
                 None => {}
             }
@@ -311,24 +329,26 @@ impl Store {
         Ok((replica, volume))
     }
 
-    /// Finds the bytes of a final block. An index lookup of microseconds; the disk may be waited for where the index is not in memory.
+    /// Plans a read of a final block. The index lookup takes microseconds, but can block on the disk if the row is not
+    /// cached.
     ///
     /// # Errors
-    /// `BlockNotFound` where it is not here, another shard, not final, under a lower epoch, or shorter; `InvalidArgument` where the range is not within the block; `VolumeFailed`.
+    /// `BlockNotFound` if the block is missing, is another shard, is not final, has a lower epoch or is too short.
+    /// `InvalidArgument` if the range is outside the block. `VolumeFailed`.
     pub fn read(&self, read: Read) -> Result<ReadPlan, Error> {
         let block = read.block;
         let missing = || match self.shared.lost_volume(block.container()) {
             Some(error) => error,
-            None => Error::new(ErrorCode::BlockNotFound, format!("block {block}: no replica of its container is here")),
+            None => Error::new(ErrorCode::BlockNotFound, format!("block {block}: container replica not found")),
         };
         let replica = self.shared.get(block.container()).ok_or_else(missing)?;
         let volume = self.shared.volume_of(&replica)?.clone();
-        // One that was made by a delete does not know its place.
+        // A replica that was created by a delete does not know its shard number, and reports 0.
         if read.shard != 0 && ![0, read.shard].contains(&replica.place(self.shared.datanode)) {
-            let text = format!("block {block}: shard {} is not here", read.shard);
+            let text = format!("block {block}: shard {} not found on this datanode", read.shard);
             return Err(Error::new(ErrorCode::BlockNotFound, text));
         }
-        // What is here may only keep deletes for a disk that is out of use.
+        // The local replica may be a placeholder that only stores deletes for a failed disk.
         let plan =
             Plan::new(volume, replica, &read).map_err(|error| match self.shared.lost_volume(block.container()) {
                 Some(lost) if error.code == ErrorCode::BlockNotFound => lost,
@@ -337,11 +357,16 @@ impl Store {
         Ok(ReadPlan { shared: self.shared.clone(), plan })
     }
 
-    /// Deletes blocks for good: durable tombstones first, so that a late write of them is refused, then space. Answers success also for blocks never had. `transaction` is the SCM's.
-    /// Where the disk volume that may have them is out of use, the tombstones wait for it on another, and count from the start on at which it is back.
+    /// Deletes blocks permanently. Writes durable tombstones first, so that late writes of the blocks are refused, and
+    /// reclaims the space later. Also succeeds for blocks that were never stored. `transaction` is the SCM's delete
+    /// transaction ID.
+    ///
+    /// If the disk volume that may hold the blocks is out of use, the tombstones are stored on another volume. They are
+    /// applied at the first startup at which the disk is back.
     ///
     /// # Errors
-    /// `InvalidArgument` for ranges that are none; `VolumeFailed`, `DiskFull`, `Overloaded`: nothing may have been deleted, and it is to be asked again.
+    /// `InvalidArgument` for an empty or invalid range. After `VolumeFailed`, `DiskFull` or `Overloaded` the blocks may
+    /// not have been deleted, and the caller must retry.
     pub fn delete(
         &self,
         container: ContainerId,
@@ -352,9 +377,12 @@ impl Store {
         delete(&self.shared, container, ranges, transaction, done);
     }
 
-    /// Begins to close a replica: no new blocks from now on. It becomes CLOSED, durably, once its open blocks are finished, sealed, abandoned or past
-    /// [`Options::seal_grace_ms`]; that is told by [`Store::take_changes`]. One that is not here is made, empty and CLOSED. Repeats are harmless.
-    /// Of the container the members are given, and when it was opened. A replica that nobody wrote to has them only once it is certain that there never was another one.
+    /// Starts to close a replica, which accepts no new blocks from now on. The replica durably becomes CLOSED once its
+    /// open blocks are finished, sealed, abandoned or idle for [`Options::seal_grace_ms`]. [`Store::take_changes`]
+    /// reports that. A missing replica is created empty and CLOSED. The call is idempotent.
+    ///
+    /// `members` and `opened_ms` are the container's member datanodes and the time it was opened. A replica without
+    /// blocks records the members only if this datanode certainly never had another replica of the container.
     ///
     /// # Errors
     /// `VolumeFailed`, `DiskFull`.
@@ -377,7 +405,7 @@ impl Store {
         done(self.begin_close(container, epoch, members));
     }
 
-    /// Since when all volumes have been in use together, UTC milliseconds.
+    /// Sets the time since which no disk volume has been lost, in UTC milliseconds. `None` means unknown.
     pub(crate) fn complete_since(&self, since_ms: Option<u64>) {
         self.shared.complete_since.store(since_ms.unwrap_or(u64::MAX), Ordering::Relaxed);
     }
@@ -401,18 +429,21 @@ impl Store {
         Ok(())
     }
 
-    /// A reader says that it got wrong bytes from here: the block is verified in the background; where it is wrong, the replica becomes UNHEALTHY and
-    /// [`Changes::corrupt`] names it. LIMIT: reports beyond 1,024 waiting are dropped.
+    /// Schedules background verification of a block that a reader reported as corrupt. If the block is corrupt, the
+    /// replica becomes UNHEALTHY and [`Changes::corrupt`] lists the block.
+    ///
+    /// LIMIT: at most 1,024 reports can wait. Further reports are dropped.
     pub fn report_corrupt(&self, block: BlockId, offset: u64) {
         self.shared.suspect(block, offset);
     }
 
-    /// Every replica, by container.
+    /// Returns a report of every replica, ordered by container ID.
     pub fn report(&self) -> Vec<ReplicaReport> {
         self.report_after(None, usize::MAX).0
     }
 
-    /// The replicas of the next `most` containers after one, and the last of these where more may follow.
+    /// Returns reports of the next `limit` containers after `after`. If more may follow, also returns the last
+    /// container ID of this page.
     pub fn report_after(&self, after: Option<ContainerId>, most: usize) -> (Vec<ReplicaReport>, Option<ContainerId>) {
         let next = self.shared.some_after(after, most);
         let last = next.last().filter(|_| next.len() == most).map(|replica| replica.id);
@@ -420,14 +451,14 @@ impl Store {
         (here.filter_map(|replica| replica.report(self.shared.datanode)).collect(), last)
     }
 
-    /// Returns once there may be something for [`Store::take_changes`].
+    /// Waits until [`Store::take_changes`] may have something to return.
     ///
-    /// cancel-safe.
+    /// This method is cancel-safe.
     pub async fn changed(&self) {
         self.shared.changes.changed().await;
     }
 
-    /// What changed since the last call. Sizes of open replicas count as changed in steps of 16 MiB.
+    /// Returns the changes since the last call. The size of an open replica counts as changed in steps of 16 MiB.
     pub fn take_changes(&self) -> Changes {
         let pending = self.shared.changes.take();
         let state = |id: &ContainerId| {
@@ -436,7 +467,8 @@ impl Store {
                 !state.importing && state.leaving == Leaving::No
             };
             let replica = self.shared.get(*id).filter(is_here);
-            // One that is on its way here may be in the place of another; on one that is leaving nobody must count any more.
+            // Report the replica as deleted during an import, which may have replaced an earlier replica, and during a
+            // removal, because the SCM must no longer rely on it.
             let Some(replica) = replica else { return Some(ReplicaReport::gone(*id)) };
             let report = replica.report(self.shared.datanode)?;
             let lost = self.shared.volume_of(&replica).is_err();
@@ -449,12 +481,13 @@ impl Store {
         }
     }
 
-    /// Every volume, in the order of the settings.
+    /// Returns a report of every disk volume, in the configured order.
     pub fn usage(&self) -> Vec<VolumeReport> {
         self.shared.usage()
     }
 
-    /// Answers what is queued, makes it durable and stops. Waits for the disk. Later calls are answered `ShuttingDown`.
+    /// Completes the queued jobs, makes them durable and stops the threads. Blocks on disk I/O. Later calls to the
+    /// store fail with `ShuttingDown`.
     pub fn close(&self) {
         let threads = std::mem::take(&mut *self.threads.lock());
         if threads.is_empty() {
@@ -467,22 +500,26 @@ impl Store {
         self.shared.stop();
         let hangs = |volume: &Arc<DiskVolume>| volume.failure().is_some() && !volume.accesses.longest().is_zero();
         for (volume, thread) in threads {
-            // Who works on all of them loses nothing that was promised.
+            // A thread that works on all volumes can be abandoned without losing acknowledged data.
             let may_hang = volume.as_ref().map_or_else(|| self.shared.volumes().any(hangs), hangs);
             if may_hang && !thread.is_finished() {
                 std::thread::sleep(STUCK_PAUSE);
                 if !thread.is_finished() {
-                    tracing::warn!("a thread of the store is left behind: its disk volume hangs");
+                    tracing::warn!("abandoning a store thread at shutdown because its disk volume is hanging");
                     continue;
                 }
             }
             if thread.join().is_err() {
-                tracing::error!("a thread of the store panicked");
+                tracing::error!("a store thread panicked");
             }
         }
         for volume in self.shared.volumes().filter(|volume| volume.failure().is_none()) {
             if let Err(error) = volume.index.store().flush() {
-                tracing::error!(volume = %volume.path.display(), %error, "the index was not flushed; the next start replays its tail");
+                tracing::warn!(
+                    volume = %volume.path.display(),
+                    %error,
+                    "failed to flush the index; the next startup replays the unflushed records"
+                );
             }
         }
     }
@@ -497,8 +534,9 @@ impl Drop for Store {
 /// A replica and its volume.
 type Place = (Arc<Replica>, Arc<DiskVolume>);
 
-/// Takes a block id into use. Gives the hold under which it was judged, for what must not be separated from that, and whether the id was
-/// known, which it is where only a promise was made for it.
+/// Reserves a block ID for a write. Returns the lock guard under which the write was validated, so that the caller can
+/// queue it atomically. Also returns whether the ID was already known, which is the case if only an epoch promise
+/// exists for it.
 fn take_id<'a>(
     replica: &'a Replica,
     volume: &DiskVolume,
@@ -511,21 +549,21 @@ fn take_id<'a>(
         return Ok((state, false));
     }
     drop(state);
-    // Seldom: a promise, a delete, or an id used twice. The lane looks again.
+    // Rare case: the ID has a promise, was deleted, or is used twice. The writer thread checks again.
     let error = match volume.index.block(block)? {
         None if volume.index.is_deleted(block)? => {
             Error::new(ErrorCode::BlockDeleted, format!("block {block} was deleted"))
         }
         Some(row) if row.promised > epoch => Error::new(
             ErrorCode::StaleEpoch,
-            format!("block {block}: epoch {} was promised, the writer has {epoch}", row.promised),
+            format!("block {block}: epoch {} was promised, so the writer's epoch {epoch} is stale", row.promised),
         ),
         Some(row) if !row.is_final && row.length == 0 => {
             let state = replica.state.lock();
             state.check_write(replica.id, epoch, true)?;
             return Ok((state, true));
         }
-        _ => Error::new(ErrorCode::InvalidBlock, format!("the id of block {block} was used before")),
+        _ => Error::new(ErrorCode::InvalidBlock, format!("the ID of block {block} was already used")),
     };
     Err(error)
 }

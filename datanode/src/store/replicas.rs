@@ -1,7 +1,8 @@
-//! Whole replicas: listed for a copy, made by one, and removed.
+//! Operations on whole replicas: listing one for replication, importing one, and removing one.
 //!
-//! A replica that is being copied here takes blocks like an open one, under whatever epochs they have, and is told to nobody until it is whole. One that is removed takes
-//! nothing more, lets the lanes end what they have of it, and goes by one rename of its folder.
+//! A replica that is being imported accepts blocks like an open replica, under any epoch, and is not reported until it
+//! is complete. A replica that is being removed accepts nothing more. It waits for the writer threads to end its
+//! segments, and then disappears through a single rename of its directory.
 
 use ozone_common::id::{BlockId, ContainerId};
 use ozone_common::{Error, ErrorCode};
@@ -14,58 +15,58 @@ use crate::replica_state::{Leaving, Phase};
 /// A block of a CLOSED replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StoredBlock {
-    /// Which.
+    /// The block's ID.
     pub block: BlockId,
-    /// The epoch it was written, or sealed, under.
+    /// The epoch under which the block was written or sealed.
     pub epoch: u32,
-    /// Bytes.
+    /// Length in bytes.
     pub length: u32,
-    /// CRC32C of these.
+    /// CRC32C of the whole block.
     pub crc32c: u32,
 }
 
-/// Blocks of a CLOSED replica, by local number, and what was deleted among them.
+/// One page of a CLOSED replica's blocks and deleted ranges, ordered by local ID.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct BlockPage {
     /// Live blocks.
     pub blocks: Vec<StoredBlock>,
-    /// Deleted ones.
+    /// Ranges of deleted blocks.
     pub deleted: Vec<LocalRange>,
-    /// Where the next page begins; `None` = this was the last.
+    /// The local ID at which the next page starts, or `None` if this is the last page.
     pub next: Option<u32>,
-    /// The replica may have lost blocks that are not listed.
+    /// Whether the replica may have lost blocks that are not listed.
     pub is_damaged: bool,
 }
 
 pub(super) fn missing(container: ContainerId) -> Error {
-    Error::new(ErrorCode::ContainerNotFound, format!("no replica of container {container} is here"))
+    Error::new(ErrorCode::ContainerNotFound, format!("container {container} not found on this datanode"))
 }
 
 impl Store {
-    /// Lists at most `limit` blocks, and as many deleted ranges, from local number `first` on.
+    /// Lists at most `limit` blocks and `limit` deleted ranges, starting at local ID `first`.
     ///
     /// # Errors
-    /// `ContainerNotFound`; `ContainerNotOpen` where the replica is not CLOSED, so that it may still change; `VolumeFailed`.
+    /// `ContainerNotFound`. `ContainerNotOpen` if the replica is not CLOSED and so may still change. `VolumeFailed`.
     pub fn list_blocks(&self, container: ContainerId, first: u32, limit: usize) -> Result<BlockPage, Error> {
         let replica = self.shared.get(container).ok_or_else(|| missing(container))?;
         let volume = self.shared.volume_of(&replica)?;
         let is_damaged = {
             let state = replica.state.lock();
-            // One that is quarantined takes nothing more either.
+            // A quarantined replica accepts no more writes either, so it can be listed.
             if state.phase != Phase::Closed && state.unhealthy.is_none() {
-                let text = format!("the replica of container {container} is not closed here");
+                let text = format!("cannot list container {container}: the replica is not closed");
                 return Err(Error::new(ErrorCode::ContainerNotOpen, text));
             }
             state.unhealthy.as_ref().is_some_and(|damage| !damage.lists_all)
         };
-        // Nor does one know that was made here because another, with its disk, was gone.
+        // A placeholder for a replica that was lost with its disk does not know which blocks existed either.
         let is_damaged = is_damaged || replica.is_hollow() || self.shared.lost_volume(container).is_some();
         let mut rows = volume.index.final_blocks(container, first, limit + 1)?;
         let mut next = rows.get(limit).map(|(block, _)| block.local());
         let end = next.unwrap_or(1 << ozone_common::id::LOCAL_BITS);
-        let start = container.block(first).ok_or_else(|| Error::invalid(format!("local number {first}")))?;
+        let start = container.block(first).ok_or_else(|| Error::invalid(format!("invalid local block ID {first}")))?;
         let mut deleted = volume.index.tombstones(start, end.saturating_sub(start.local()))?;
-        // Between blocks there may be any number of ranges, apart by ids that were never used.
+        // Any number of deleted ranges can lie between two blocks, separated by IDs that were never used.
         next = deleted.get(limit).map(|(first, _)| first.local()).or(next);
         deleted.truncate(limit);
         rows.retain(|(block, _)| next.is_none_or(|next| block.local() < next));
@@ -83,7 +84,7 @@ impl Store {
         })
     }
 
-    /// What is here of a container: nothing, a whole replica, or something else.
+    /// Returns whether the local replica of a container is absent, closed and healthy, or neither.
     pub(crate) fn standing(&self, container: ContainerId) -> Standing {
         let Some(replica) = self.shared.get(container) else { return Standing::Absent };
         let state = replica.state.lock();
@@ -93,7 +94,7 @@ impl Store {
         }
     }
 
-    /// Which shard the replica is, from 1; 0 = a whole copy, or not known.
+    /// Returns the local replica's shard number, counted from 1. Returns 0 for a full replica, or if it is unknown.
     pub(crate) fn shard(&self, container: ContainerId) -> u32 {
         self.shared.get(container).map_or(0, |replica| replica.place(self.shared.datanode))
     }
@@ -103,34 +104,36 @@ impl Store {
         self.shared.get(container).map_or(0, |replica| replica.totals.lock().counts.blocks)
     }
 
-    /// Whether a disk volume has room for a copy of so many bytes, once what is here of its container is gone.
+    /// Returns whether some disk volume has `bytes` of free space for an import, counting the space that removing the
+    /// current replica would free.
     pub(crate) fn has_room_for(&self, container: ContainerId, bytes: u64) -> bool {
         let here = self.shared.get(container).map(|replica| (replica.volume, replica.totals.lock().counts.used));
-        // Of one that is into its reserve nobody knows by how much.
+        // Skip volumes without free space, because it is unknown how much of their reserve they have used.
         self.shared.volumes().filter(|volume| volume.failure().is_none() && volume.available() > 0).any(|volume| {
             let freed = here.filter(|(on, _)| *on == volume.number).map_or(0, |(_, used)| used);
             volume.available().saturating_add(freed) >= bytes
         })
     }
 
-    /// Begins a copy of a container of about so many bytes; its blocks come by [`Store::put_small`] and [`Store::open_block`].
+    /// Starts to import a replica of about `bytes` bytes. Add its blocks with [`Store::put_small`] and
+    /// [`Store::open_block`].
     ///
     /// # Errors
-    /// `InvalidArgument` where a replica is here; `DiskFull`, `VolumeFailed`.
+    /// `InvalidArgument` if a replica already exists. `DiskFull`, `VolumeFailed`.
     pub(crate) fn begin_import(&self, container: ContainerId, bytes: u64, new: NewReplica<'_>) -> Result<(), Error> {
         if self.shared.get(container).is_some() {
-            return Err(Error::invalid(format!("a replica of container {container} is here already")));
+            return Err(Error::invalid(format!("cannot import container {container}: a replica already exists")));
         }
         let (roomy, others): (Vec<_>, Vec<_>) =
             self.shared.places(container).into_iter().partition(|volume| volume.available() >= bytes);
-        // What was just removed may not show as room yet.
+        // The space of a replica that was just removed may not show as free yet.
         let replica = self.shared.begin(container, 0, new, if roomy.is_empty() { others } else { roomy })?;
         let mut state = replica.state.lock();
         (state.phase, state.importing) = (Phase::Open, true);
         Ok(())
     }
 
-    /// All that was deleted of the replica that is here.
+    /// Returns all deleted ranges of the local replica.
     ///
     /// # Errors
     /// `VolumeFailed`.
@@ -139,15 +142,15 @@ impl Store {
         self.shared.volume_of(&replica)?.index.deleted(container)
     }
 
-    /// No more blocks come: the copy is closed, and told to the SCM. Where it has a `flaw` it is UNHEALTHY.
+    /// Ends an import. The replica is closed and reported to the SCM. If `defect` is given, the replica is UNHEALTHY.
     ///
     /// # Errors
-    /// As [`Store::close_container`].
+    /// The same as [`Store::close_container`].
     pub(crate) fn end_import(&self, container: ContainerId, epoch: u32, flaw: Option<String>) -> Result<(), Error> {
         let replica = self.shared.get(container).ok_or_else(|| missing(container))?;
         {
             let mut state = replica.state.lock();
-            // ORDER: both at once, so that nobody is told of it as a sound one.
+            // ORDER: change both under one lock, so that a defective replica is never reported as healthy.
             state.importing = false;
             if let Some(why) = flaw {
                 state.unhealthy = Some(Damage::of_index(why));
@@ -157,7 +160,8 @@ impl Store {
         self.begin_close(container, epoch, &[])
     }
 
-    /// Removes a replica with all that is in it. Answered once it is gone for good; one that is not here is.
+    /// Removes a replica with all its blocks. Calls `done` once the removal is durable. Succeeds if there is no
+    /// replica.
     ///
     /// # Errors
     /// `VolumeFailed`.
@@ -170,13 +174,13 @@ impl Store {
     }
 }
 
-/// See [`Store::standing`].
+/// The result of [`Store::replica_condition`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Standing {
     /// There is no replica.
     Absent,
-    /// One that is CLOSED and sound.
+    /// The replica is CLOSED and healthy.
     Closed,
-    /// One that was never completed, or is damaged.
+    /// The replica is incomplete, corrupt or being removed.
     Broken,
 }

@@ -25,9 +25,9 @@ impl Store {
         Ok((replica, volume))
     }
 
-    /// Drops what an interrupted attempt left of a block. Call it before each attempt.
+    /// Drops the data that an interrupted attempt left of a block. Call it before each attempt.
     ///
-    /// The `Discard` record tells recovery that the attempt's pages may have been given back.
+    /// The `Discard` record tells recovery that the attempt's pages may have been freed.
     ///
     /// # Errors
     /// `ContainerNotFound`, `ContainerNotOpen`, `DiskFull`, `VolumeFailed`.
@@ -53,7 +53,7 @@ impl Store {
         }
     }
 
-    /// Adds a block that comes in one piece.
+    /// Adds a whole block in one call.
     ///
     /// # Errors
     /// `BlockDeleted` if it has a tombstone or is present under this epoch or a later one; `Corrupt`, `Overloaded`, and
@@ -81,21 +81,24 @@ impl Store {
             Err(error) => return done(Err(error)),
         };
         let queue = if data.len() <= super::SMALL_RECORD_MAX { &volume.small } else { &volume.bulk };
-        // `known` makes the lane look for a tombstone and an older version.
+        // `known` makes the writer thread check for a tombstone and an older version.
         let (durability, known, done) = (Durability::Disk, true, Box::new(done));
         let job = Job::Put { replica, block, epoch, crcs, data, durability, known, done };
-        // A refusal was passed to `done`.
+        // If the queue refused the job, `done` has received the error.
         let _ = pushed(&self.shared, queue.push(job));
     }
 
-    /// Opens a block that comes in chunks.
+    /// Opens a block for writing in chunks.
     ///
     /// # Errors
     /// `InvalidBlock` if it is present under this epoch or a later one, and those of [`Store::discard_attempt`].
     pub(crate) fn restore_block(&self, block: BlockId, epoch: u32) -> Result<Writer, Error> {
         let (replica, volume) = self.restore_place(block.container())?;
         if volume.index.block(block)?.is_some_and(|row| row.is_final && row.epoch >= epoch) {
-            return Err(Error::new(ErrorCode::InvalidBlock, format!("cannot restore block {block}: it is present")));
+            return Err(Error::new(
+                ErrorCode::InvalidBlock,
+                format!("cannot restore block {block}: it already exists"),
+            ));
         }
         let state = Mutex::new(OpenState::new(self.shared.clock.now_ms()));
         let open = Arc::new(OpenBlock { id: block, epoch, durability: Durability::Disk, state });
@@ -103,7 +106,7 @@ impl Store {
     }
 
     /// Ends the segments that a merge wrote to, and raises the revision if it added blocks.
-    /// [`Store::save_merge`] follows.
+    /// Call [`Store::save_merge`] afterwards.
     ///
     /// # Errors
     /// As [`Store::discard_attempt`].
@@ -124,13 +127,13 @@ impl Store {
         }
     }
 
-    /// Records the new segments in the manifest, so that recovery notices if they are cut. Waits for the disk.
+    /// Records the new segments in the manifest, so that recovery detects if they are truncated. Blocks on disk I/O.
     ///
     /// # Errors
     /// As [`Store::discard_attempt`].
     pub(crate) fn save_merge(&self, container: ContainerId) -> Result<(), Error> {
         let (replica, volume) = self.restore_place(container)?;
-        // Superseded versions and interrupted attempts left pages to give back.
+        // Superseded versions and interrupted attempts have left space to reclaim.
         self.shared.note_sparse(container);
         self.shared.save_merged(&volume, &replica)
     }

@@ -14,15 +14,16 @@ use crate::replica_state::{self, Replica, State, WriterState};
 use crate::volume::DiskVolume;
 use crate::volume::write_queue::Job;
 
-/// The one writer of an open block, in the order of its calls.
+/// The only writer of an open block. Its calls take effect in order.
 ///
-/// Dropping it means that the connection broke: what was appended stays, and stays sealable until the replica is CLOSED.
+/// Dropping the writer means that the connection broke. The appended data is kept, and can be sealed until the replica
+/// is CLOSED.
 pub struct Writer {
     shared: Arc<Shared>,
     volume: Arc<DiskVolume>,
     replica: Arc<Replica>,
     open: Arc<replica_state::OpenBlock>,
-    /// A merge adds the block to a closed replica.
+    /// Whether a merge is adding the block to a closed replica.
     restores: bool,
 }
 
@@ -36,7 +37,7 @@ impl Writer {
         Self { shared, volume, replica, open, restores: false }
     }
 
-    /// Makes it the writer of a block that a merge adds to a closed replica.
+    /// Turns this into the writer of a block that a merge adds to a closed replica.
     pub(super) fn restoring(mut self) -> Self {
         self.restores = true;
         self
@@ -49,16 +50,17 @@ impl Writer {
         }
     }
 
-    /// Which block.
+    /// Returns the block's ID.
     pub fn block(&self) -> BlockId {
         self.open.id
     }
 
-    /// Appends a chunk. `offset` is where the block ends with all appends before this one, answered or not.
+    /// Appends a chunk. `offset` must be the block's length after all earlier appends, acknowledged or not.
     ///
     /// # Errors
-    /// `OutOfOrder` where `offset` is another, or the chunk before was not whole windows; `Corrupt` where `crcs` are not those of `data`; `StaleEpoch` where the
-    /// block was sealed; `TooLarge`, `ContainerNotOpen`, `BlockDeleted`, `DiskFull`, `VolumeFailed`, `Overloaded`. After an error no append succeeds.
+    /// `OutOfOrder` if `offset` is wrong, or if the previous chunk ended within a checksum window. `Corrupt` if `crcs`
+    /// do not match `data`. `StaleEpoch` if the block was sealed. Also `TooLarge`, `ContainerNotOpen`, `BlockDeleted`,
+    /// `DiskFull`, `VolumeFailed` and `Overloaded`. After an error, all further appends fail.
     pub fn append(
         &mut self,
         offset: u64,
@@ -80,15 +82,18 @@ impl Writer {
         }
     }
 
-    /// Judges a chunk and counts it as on its way. The block's checksum with it.
+    /// Validates a chunk and counts it as in flight. Returns the block's checksum including this chunk.
     fn take(&self, offset: u64, crcs: &[u32], data: &Bytes) -> Result<u32, Error> {
         let block = self.open.id;
         let length = data.len() as u64;
         if data.is_empty() {
-            return Err(Error::invalid(format!("block {block}: a chunk has no bytes")));
+            return Err(Error::invalid(format!("block {block}: the chunk is empty")));
         }
         if offset.saturating_add(length) > BLOCK_LENGTH_MAX || data.len() > FRAME_PAYLOAD_MAX {
-            let text = format!("block {block}: {length} bytes at {offset}; a block has {BLOCK_LENGTH_MAX} at most");
+            let text = format!(
+                "block {block}: a chunk of {length} bytes at offset {offset} exceeds the maximum chunk size \
+                 or the maximum block size of {BLOCK_LENGTH_MAX} bytes"
+            );
             return Err(Error::new(ErrorCode::TooLarge, text));
         }
         verify(block, data, crcs)?;
@@ -101,8 +106,8 @@ impl Writer {
             return Err(error.clone());
         }
         if offset != open.submitted || open.ended {
-            let ended = if open.ended { ", with a chunk that was not whole windows" } else { "" };
-            let text = format!("block {block} ends at {}{ended}; the chunk is for {offset}", open.submitted);
+            let ended = if open.ended { " with a partial checksum window" } else { "" };
+            let text = format!("block {block} ends at {}{ended}; cannot append at offset {offset}", open.submitted);
             return Err(Error::new(ErrorCode::OutOfOrder, text));
         }
         open.submitted += length;
@@ -113,10 +118,10 @@ impl Writer {
         Ok(open.crc)
     }
 
-    /// Makes the block final at `length`, durable as it was opened.
+    /// Makes the block final at `length`, with the durability that it was opened with.
     ///
     /// # Errors
-    /// As [`Writer::append`]; `OutOfOrder` where it does not hold exactly `length` bytes, or none.
+    /// The same as [`Writer::append`]. `OutOfOrder` if the block is empty or its length is not `length`.
     pub fn finish(self, length: u64, done: impl FnOnce(Result<(), Error>) + Send + 'static) {
         let judge = || {
             self.volume.check()?;
@@ -127,7 +132,8 @@ impl Writer {
                 return Err(error.clone());
             }
             if length != open.submitted || length == 0 {
-                let text = format!("block {} has {} bytes, not {length}", self.open.id, open.submitted);
+                let text =
+                    format!("cannot finish block {} of {} bytes at length {length}", self.open.id, open.submitted);
                 return Err(Error::new(ErrorCode::OutOfOrder, text));
             }
             state.in_flight += 1;
@@ -138,11 +144,11 @@ impl Writer {
         }
         let (replica, open) = (self.replica.clone(), self.open.clone());
         let job = Job::Finish { replica, open, length, done: Box::new(done) };
-        // What refused it was told to `done`.
+        // If the queue refused the job, `done` has received the error.
         let _ = submit(&self.shared, &self.volume.bulk, job);
     }
 
-    /// The writer gave the block up: a closing replica need not wait for it.
+    /// Abandons the block, so that a closing replica does not wait for it.
     pub fn abandon(self) {
         self.open.state.lock().writer = WriterState::Abandoned;
     }

@@ -1,4 +1,4 @@
-//! What a crash, or rot in the index, must not take: seals that were answered, and the disk itself.
+//! Tests that crashes and index corruption lose neither acknowledged seals nor the disk volume.
 
 use ozone_common::ErrorCode;
 use ozone_kvstore::{Batch, Store as _, Table};
@@ -9,7 +9,7 @@ use crate::store::ReplicaState;
 
 const CHUNK: usize = 1 << 20;
 
-/// The pages behind the cut are given back before the index with the cut is durable.
+/// The pages beyond the sealed length are freed before the index row with that length is durable.
 #[test]
 fn a_seal_that_cut_a_block_survives_the_loss_of_the_index_that_knew_it() {
     for seed in 0..40 {
@@ -25,7 +25,7 @@ fn a_seal_that_cut_a_block_survives_the_loss_of_the_index_that_knew_it() {
         world.settle();
         let bulk = world.segments().into_iter().find(|path| path.extension().unwrap() == "bulk").unwrap();
         let zeros = world.file(&bulk).iter().filter(|byte| **byte == 0).count();
-        assert!(zeros > CHUNK, "pages are given back");
+        assert!(zeros > CHUNK, "the truncated pages must be freed");
         match seed % 3 {
             0 => world.lose_index(),
             1 => world.kill(),
@@ -37,7 +37,7 @@ fn a_seal_that_cut_a_block_survives_the_loss_of_the_index_that_knew_it() {
     }
 }
 
-/// Replicas of all kinds, and what the index says of them.
+/// Returns a fixture with a closed and an unclosed replica, whose blocks fill every index table.
 fn filled() -> World {
     let mut world = World::new(1);
     for local in 1..=9 {
@@ -53,23 +53,23 @@ fn filled() -> World {
     world
 }
 
-/// A start, after which the background has done what it finds.
+/// Restarts the store and runs all pending background work.
 fn again(world: &mut World) {
     world.restart();
     world.settle();
 }
 
-/// Reads a byte of each block that was not deleted; whether all were there.
+/// Reads every block that was not deleted. Returns whether all reads succeeded.
 fn read_all(world: &World) -> bool {
     let mut reads = (1..=10).filter(|local| ![3, 4].contains(local)).map(|local| {
         let length = if local == 10 { CHUNK } else { 1 + 997 * local as usize };
         world.read(block(1, local), 1, length)
     });
-    // All of them, whatever the first ones give.
+    // Run all reads, even after one has failed.
     reads.by_ref().filter(Result::is_err).count() == 0
 }
 
-/// A row that does not read, in each table that is read while a disk volume is opened or used.
+/// Returns the key of one row to corrupt in each table that is read while a disk volume is opened or used.
 fn rotten_rows() -> [(Table, Vec<u8>); 5] {
     let of_segment = [&container_key(container(1))[..], &1_u32.to_be_bytes()].concat();
     let of_piece = [&block_key(block(1, 10))[..], &0_u32.to_be_bytes()].concat();
@@ -82,7 +82,7 @@ fn rotten_rows() -> [(Table, Vec<u8>); 5] {
     ]
 }
 
-/// Reads and deletes: what of the index is read while a disk volume is in use. Whether all went well.
+/// Runs the reads and deletes that access the index of a volume in use. Returns whether all succeeded.
 fn use_all(world: &mut World) -> bool {
     read_all(world) & world.delete(1, 3, 1, 1).is_ok()
 }
@@ -114,13 +114,13 @@ fn an_index_that_rots_costs_no_more_than_a_restart() {
 
 #[test]
 fn a_disk_whose_rotten_index_is_made_anew_comes_back_whatever_a_crash_interrupts() {
-    // One that is met while the disk volume is used, and one that only a start meets.
+    // One row that is read while the disk volume is in use, and one that only startup reads.
     for row in rotten_rows().into_iter().step_by(3) {
         for effects in 0.. {
             let mut world = filled();
             let before = world.rows();
             rot(&world, &row);
-            // Found while it is used, or by a start.
+            // Alternate between finding the corruption during use and at startup.
             if effects % 2 == 0 {
                 use_all(&mut world);
             }

@@ -1,4 +1,4 @@
-//! A store on a disk in memory, driven by hand, for tests: nothing happens between two lines of a test that it did not ask for.
+//! A test fixture: a store on an in-memory disk, without threads. Work runs only when the test calls for it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -26,40 +26,41 @@ use crate::store::{
 };
 use crate::volume::OpenIndex;
 
-/// The answer to a call, once it is there.
+/// Holds the result of a store call once its callback has run.
 pub(crate) type Answer<T = ()> = Arc<Mutex<Option<Result<T, Error>>>>;
 
+/// Returns an empty result slot and the callback that fills it.
 pub(crate) fn answer<T: Send + 'static>() -> (Answer<T>, impl FnOnce(Result<T, Error>) + Send + 'static) {
     let slot: Answer<T> = Arc::default();
     let told = slot.clone();
     (slot, move |outcome| {
-        assert!(told.lock().replace(outcome).is_none(), "answered twice");
+        assert!(told.lock().replace(outcome).is_none(), "the callback ran twice");
     })
 }
 
-/// The outcome of a call that must have been answered.
+/// Takes the result of a call. Panics if the call has not completed.
 pub(crate) fn outcome<T>(answer: &Answer<T>) -> Result<T, Error> {
-    answer.lock().take().expect("it was answered")
+    answer.lock().take().expect("the call should have completed")
 }
 
-/// What went wrong.
+/// Returns the error code of a call. Panics if the call succeeded.
 pub(crate) fn code<T: std::fmt::Debug>(outcome: Result<T, Error>) -> ErrorCode {
-    outcome.expect_err("it was refused").code
+    outcome.expect_err("the call should have failed").code
 }
 
 pub(crate) struct World {
     pub disk: MemDisk,
-    /// The index of each volume, which is the folder `/v1` and so on.
+    /// The index of each volume. The volumes are the directories `/v1`, `/v2` and so on.
     pub indexes: Vec<MemStore>,
-    /// A disk volume that cannot be opened.
+    /// A disk volume that fails to open.
     pub broken: Option<usize>,
-    /// One whose opening takes an hour, and goes on for as long as this is locked.
+    /// A disk volume whose open advances the clock by an hour, and then blocks while the mutex is locked.
     pub hanging: Option<(usize, Arc<Mutex<()>>)>,
-    /// So many of the next times that an index is opened, it finds the disk full right afterwards.
+    /// Number of upcoming index opens after which the index finds the disk full.
     pub full_openings: Arc<Mutex<u64>>,
     pub clock: Arc<ManualClock>,
     pub rng: Arc<SeededRng>,
-    /// Dropped last of the three.
+    /// `drop_store` drops the store after the writers and the maintenance workers.
     pub store: Option<Store>,
     pub lanes: Vec<Lane>,
     pub upkeeps: Vec<Upkeep>,
@@ -70,10 +71,10 @@ pub(crate) fn container(id: u64) -> ContainerId {
 }
 
 pub(crate) fn block(id: u64, local: u32) -> BlockId {
-    container(id).block(local).expect("a valid local number")
+    container(id).block(local).expect("a valid local ID")
 }
 
-/// Bytes that tell blocks and places apart.
+/// Returns test data that differs between blocks and between offsets.
 pub(crate) fn content(block: BlockId, length: usize) -> Bytes {
     let seed = block.get().wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (0..length)
@@ -101,7 +102,7 @@ impl World {
         world
     }
 
-    /// Another disk volume, from the next start on.
+    /// Adds a disk volume, which is used from the next startup on.
     pub(crate) fn add_volume(&mut self) {
         self.indexes.push(MemStore::new(Arc::new(self.disk.clone()), TABLES));
     }
@@ -114,9 +115,9 @@ impl World {
         Env { clock: self.clock.clone(), rng: self.rng.clone(), disk: Arc::new(self.disk.clone()) }
     }
 
-    /// Opens the store on what the disk and the index hold.
+    /// Opens the store on the current contents of the disk and the indexes.
     pub(crate) fn open(&mut self) {
-        self.try_open().expect("the store opens");
+        self.try_open().expect("the store should open");
     }
 
     pub(crate) fn try_open(&mut self) -> Result<(), Error> {
@@ -128,18 +129,18 @@ impl World {
         let open_index = move |path: &Path| -> ozone_kvstore::Result<Arc<dyn ozone_kvstore::Store>> {
             let number = (0..indexes.len()).find(|number| path.starts_with(Self::volume_path(*number)));
             if number == broken {
-                let source = std::io::Error::other("the disk is gone");
+                let source = std::io::Error::other("simulated disk failure");
                 return Err(ozone_kvstore::Error::Io { attempted: "open an index".into(), source });
             }
             if let Some((_, until)) = hanging.as_ref().filter(|(hanging, _)| number == Some(*hanging)) {
                 clock.advance(3_600_000);
                 drop(until.lock());
             }
-            let index = &indexes[number.expect("a volume of this world")];
-            // It lies in memory, and goes with its folder all the same.
+            let index = &indexes[number.expect("the path should belong to a volume of this fixture")];
+            // The index is in memory, so clear it here if its directory was removed.
             if !disk.exists(path) {
                 let made = disk.create_dir_all(path);
-                made.map_err(|source| ozone_kvstore::Error::Io { attempted: "make an index".into(), source })?;
+                made.map_err(|source| ozone_kvstore::Error::Io { attempted: "create an index".into(), source })?;
                 let mut all = Batch::new();
                 TABLES.iter().for_each(|(table, _)| all.delete_range(*table, Vec::new(), vec![0xff; 32]));
                 index.write(&all)?;
@@ -150,7 +151,7 @@ impl World {
             *full_openings = full_openings.saturating_sub(1);
             Ok(Arc::new(index.clone()))
         };
-        // Nobody waits for the background.
+        // Effectively disable the bandwidth limits, so that tests never pause.
         let options = Options { scan_bandwidth: 1 << 50, balancer_bandwidth: 1 << 50, ..Options::default() };
         let open_index: Arc<OpenIndex> = Arc::new(open_index);
         let opened = Store::open_by_hand(&configs, &owner, options, &self.env(), &open_index);
@@ -165,19 +166,19 @@ impl World {
         self.store = None;
     }
 
-    /// The process ends in good order, and begins again.
+    /// Shuts the store down cleanly and opens it again.
     pub(crate) fn restart(&mut self) {
         self.settle();
         for lane in &mut self.lanes {
             lane.end_all();
         }
         self.upkeeps.iter().for_each(Upkeep::end);
-        self.indexes.iter().for_each(|index| index.flush().expect("memory"));
+        self.indexes.iter().for_each(|index| index.flush().expect("in-memory flush failed"));
         self.drop_store();
         self.open();
     }
 
-    /// kill -9: the page cache stays, memory goes.
+    /// Simulates `kill -9` and a restart. The page cache survives, but process memory is lost.
     pub(crate) fn kill(&mut self) {
         self.drop_store();
         self.crash_indexes();
@@ -191,7 +192,7 @@ impl World {
         });
     }
 
-    /// Power fails.
+    /// Simulates a power failure and a restart.
     pub(crate) fn crash(&mut self) {
         self.drop_store();
         self.crash_indexes();
@@ -200,7 +201,7 @@ impl World {
         self.open();
     }
 
-    /// The index is lost.
+    /// Restarts the store with empty indexes.
     pub(crate) fn lose_index(&mut self) {
         self.drop_store();
         let count = std::mem::take(&mut self.indexes).len();
@@ -209,10 +210,10 @@ impl World {
     }
 
     pub(crate) fn store(&self) -> &Store {
-        self.store.as_ref().expect("it is open")
+        self.store.as_ref().expect("the store should be open")
     }
 
-    /// The background does what it has to do.
+    /// Runs one maintenance tick on every volume, and one step of any replica move.
     pub(crate) fn background(&mut self) {
         let shared = self.store().shared().clone();
         for (volume, upkeep) in shared.volumes().zip(&mut self.upkeeps) {
@@ -224,7 +225,7 @@ impl World {
         relocate::go_on(&shared);
     }
 
-    /// All that waits is carried out.
+    /// Runs all queued writes and background work.
     pub(crate) fn settle(&mut self) {
         for _ in 0..4 {
             while self.lanes.iter_mut().any(Lane::turn) {}
@@ -233,7 +234,7 @@ impl World {
         while self.lanes.iter_mut().any(Lane::turn) {}
     }
 
-    // ---- calls
+    // ---- Store calls. The `submit_*` methods only queue a call; the others also run it.
 
     pub(crate) fn put_later(&self, block: BlockId, epoch: u32, data: &Bytes, durability: Durability) -> Answer {
         let (answer, done) = answer();
@@ -309,7 +310,7 @@ impl World {
         outcome(&answer)
     }
 
-    /// A stretch of a block, as a client gets it: verified, cut to what was asked.
+    /// Reads a range of a block as a client does: verifies the checksums and trims the data to the range.
     pub(crate) fn read_part(
         &self,
         block: BlockId,
@@ -321,7 +322,7 @@ impl World {
         let mut plan = self.store().read(Read { block, epoch, block_length, offset, length, shard: 0 })?;
         let mut bytes = Vec::new();
         let mut start = None;
-        // Every other piece goes into memory of ours, in which nothing but the piece may be written.
+        // Every second chunk is read into our own buffer, to check that nothing else is written to it.
         static UNTOUCHED: [u8; 1 << 20] = [0xa5; 1 << 20];
         let mut memory = PAYLOADS.take(UNTOUCHED.len());
         for number in 0.. {
@@ -334,16 +335,16 @@ impl World {
             let data = match piece.data {
                 Placed::Own(bytes) => bytes,
                 Placed::Given(length) => {
-                    assert!(memory[length..] == UNTOUCHED[length..], "bytes that are not the piece's");
+                    assert!(memory[length..] == UNTOUCHED[length..], "the read wrote beyond the chunk");
                     Bytes::copy_from_slice(&memory[..length])
                 }
             };
             let expected = *start.get_or_insert(piece.offset) + bytes.len() as u64;
-            assert_eq!(piece.offset, expected, "pieces follow each other");
+            assert_eq!(piece.offset, expected, "chunks must be contiguous");
             assert!(piece.offset.is_multiple_of(16 << 10) && data.len() <= 1 << 20 && !data.is_empty());
             if first_mismatch(&data, &piece.crcs).is_some() {
                 self.store().report_corrupt(block, piece.offset);
-                return Err(Error::new(ErrorCode::Corrupt, "not what its checksum says"));
+                return Err(Error::new(ErrorCode::Corrupt, "checksum mismatch"));
             }
             bytes.extend_from_slice(&data);
             if piece.last {
@@ -351,7 +352,7 @@ impl World {
             }
         }
         let start = start.unwrap_or(0);
-        assert!(start <= offset && start + bytes.len() as u64 <= block_length, "within the block");
+        assert!(start <= offset && start + bytes.len() as u64 <= block_length, "the chunks must lie within the block");
         let from = (offset - start) as usize;
         Ok(bytes[from..from + length as usize].to_vec())
     }
@@ -364,20 +365,20 @@ impl World {
         self.store().report().into_iter().find(|replica| replica.container == container(id))
     }
 
-    // ---- what must hold
+    // ---- Invariants
 
-    /// Rows of the index that any way to the same state must give.
+    /// Returns the index rows that must be equal for equal logical states, however the state was reached.
     pub(crate) fn rows(&self) -> BTreeMap<(&'static str, Vec<u8>), Vec<u8>> {
         let mut rows = BTreeMap::new();
         for table in [BLOCKS, PIECES, UNFINISHED, TOMBSTONES, SEGMENTS, COUNTS] {
             self.visit(table, |key, value| {
-                // How far segments are covered depends on when it was written down.
+                // Compare only live bytes, because a segment's indexed length depends on when the row was written.
                 let value = match table {
                     SEGMENTS => SegmentRow::decode(value).expect("a row").live.to_be_bytes().to_vec(),
                     _ => value.to_vec(),
                 };
                 let before = rows.insert((table.0, key.to_vec()), value);
-                assert!(before.is_none(), "rows of a replica on two disk volumes: {} {key:02x?}", table.0);
+                assert!(before.is_none(), "a row exists on two disk volumes: {} {key:02x?}", table.0);
             });
         }
         rows
@@ -386,14 +387,14 @@ impl World {
     fn visit(&self, table: Table, mut visit: impl FnMut(&[u8], &[u8])) {
         let (start, end) = (std::ops::Bound::Unbounded, std::ops::Bound::Unbounded);
         for index in &self.indexes {
-            for row in index.scan(table, start, end, Direction::Forward).expect("memory") {
-                let (key, value) = row.expect("memory");
+            for row in index.scan(table, start, end, Direction::Forward).expect("in-memory scan failed") {
+                let (key, value) = row.expect("in-memory scan failed");
                 visit(&key, &value);
             }
         }
     }
 
-    /// Totals equal what they are totals of.
+    /// Asserts that each replica's totals match its index rows.
     pub(crate) fn check_totals(&self) {
         let mut sums: BTreeMap<ContainerId, (u64, u64)> = BTreeMap::new();
         self.visit(BLOCKS, |key, value| {
@@ -410,21 +411,21 @@ impl World {
             let shared = self.store().shared();
             let Some(replica) = shared.get(report.container) else { continue };
             let Ok(volume) = shared.volume_of(&replica) else { continue };
-            let rows = volume.index.segments(report.container).expect("they can be read");
+            let rows = volume.index.segments(report.container).expect("segment rows should be readable");
             let known = replica.totals.lock().segments.clone();
             let known: Vec<_> = known.into_iter().map(|(number, segment)| (number, segment.row)).collect();
             assert_eq!(known, rows, "segments of {}", report.container);
         }
     }
 
-    /// Segment files there are.
+    /// Returns the paths of all segment files.
     pub(crate) fn segments(&self) -> Vec<PathBuf> {
         let is_segment = |path: &PathBuf| path.extension().is_some_and(|e| e == "small" || e == "bulk");
         self.disk.files().into_iter().filter(is_segment).collect()
     }
 
-    /// Bytes of a file.
+    /// Returns the contents of a file.
     pub(crate) fn file(&self, path: &Path) -> Vec<u8> {
-        self.disk.read(path).expect("it is there")
+        self.disk.read(path).expect("the file should exist")
     }
 }

@@ -1,4 +1,4 @@
-//! What every version of the format on disk looks like: the files in `datanode/golden/<version>` are replicas as a store of then left them.
+//! Compatibility tests of the on-disk format. `datanode/golden/<version>` holds replicas written in each version.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,17 +9,18 @@ use ozone_common::env::{Disk, RealDisk};
 use super::fixture::{World, block, code, content};
 use crate::store::ReplicaState;
 
-/// The version that is written today.
+/// The format version that this build writes.
 const VERSION: u32 = 1;
 
-/// Blocks of container 1: local number, epoch, and bytes. They were whole at once, made of chunks, and cut by a seal.
+/// The blocks of container 1 as (local ID, epoch, length). They cover small puts, a chunked write and a block truncated
+/// by a seal.
 const BLOCKS: [(u32, u32, usize); 4] = [(1, 1, 10), (3, 1, 5000), (10, 1, 20_000), (11, 2, 10_000)];
 
 fn golden(version: u32) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("golden/{version}"))
 }
 
-/// Every kind of record, in a closed replica and in an open one that a crash left.
+/// Writes every kind of record. Leaves one closed replica, and one open replica as a crash would leave it.
 fn write_everything() -> World {
     let mut world = World::new(1);
     for (local, length) in [(1, 10), (2, 300), (3, 5000)] {
@@ -38,14 +39,14 @@ fn write_everything() -> World {
     assert_eq!(world.seal(block(1, 13), 2, None).unwrap(), 0);
     world.delete(1, 2, 1, 7).unwrap();
     world.close(1, 2).unwrap();
-    // Nobody comes back for block 12.
+    // Block 12 is never finished or sealed, so let its grace period expire.
     world.clock.advance(600_000);
     world.settle();
     world.put(block(2, 1), &content(block(2, 1), 100)).unwrap();
     world
 }
 
-/// What must be found of it, by any later version.
+/// Asserts the contents that every later version must read from those replicas.
 fn check(world: &World) {
     for (local, epoch, length) in BLOCKS {
         let data = content(block(1, local), 20_000.max(length));
@@ -106,7 +107,8 @@ fn what_is_written_today_is_the_newest_version() {
     }
     let differ: Vec<&PathBuf> = written.keys().filter(|path| written[*path] != expected[*path]).collect();
     panic!(
-        "{differ:?} are not as in version {VERSION}. A new version needs a number of its own, and its files in {}: they are in {}",
+        "{differ:?} differ from format version {VERSION}. A format change needs a new version number and \
+         golden files in {}; copy them from {}",
         golden(VERSION + 1).display(),
         folder.display()
     );

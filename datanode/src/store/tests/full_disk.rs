@@ -1,4 +1,5 @@
-//! The store on a disk that is full: nothing is lost, blocks are read and deleted, and with space again all goes on.
+//! Tests of the store on a full disk. No data is lost, reads and deletes keep working, and writes resume once space is
+//! free.
 
 use bytes::Bytes;
 use ozone_common::ErrorCode;
@@ -18,13 +19,13 @@ fn a_full_disk_refuses_and_leaves_no_trace() {
     let mut world = World::new(1);
     let data = content(block(1, 1), 5000);
     world.put(block(1, 1), &data).unwrap();
-    // The reserve is kept from new data before anything is written.
+    // A write that would use the reserved space is refused before anything is written.
     world.disk.faults.set_available((1 << 20) + 4000);
     world.background();
     assert_eq!(code(world.put(block(1, 2), &data)), ErrorCode::DiskFull);
     world.disk.faults.set_available(1 << 30);
     world.background();
-    // Somebody else took the space meanwhile.
+    // Another process takes the space before the store notices.
     world.disk.faults.set_available(6000);
     let answers: Vec<_> = (2..5).map(|local| world.put_later(block(1, local), 1, &data, Durability::Disk)).collect();
     while world.lanes.iter_mut().any(|lane| lane.turn()) {}
@@ -33,7 +34,7 @@ fn a_full_disk_refuses_and_leaves_no_trace() {
     world.background();
     let rows = world.rows();
     world.put(block(1, 2), &data).unwrap();
-    assert_eq!(world.read(block(1, 2), 1, 5000).unwrap(), data, "the id was not spent by the refusal");
+    assert_eq!(world.read(block(1, 2), 1, 5000).unwrap(), data, "a refused write must not use up the block ID");
     assert_eq!(world.rows().len(), rows.len() + 1);
     world.crash();
     for local in [1, 2] {
@@ -52,7 +53,7 @@ fn where_others_fill_the_disk_blocks_are_read_and_deleted() {
     assert_eq!(code(world.delete(1, 1, 1, 1)), ErrorCode::DiskFull);
     world.clock.advance(1000);
     world.background();
-    assert_eq!(code(world.put(block(1, 3), &data)), ErrorCode::DiskFull, "what was kept back is not for new blocks");
+    assert_eq!(code(world.put(block(1, 3), &data)), ErrorCode::DiskFull, "new blocks must not use the reserved space");
     world.delete(1, 1, 1, 1).unwrap();
     assert_eq!(code(world.read(block(1, 1), 1, 5000)), ErrorCode::BlockNotFound);
     assert_eq!(world.read(block(1, 2), 1, 5000).unwrap(), data);
@@ -63,7 +64,8 @@ fn where_others_fill_the_disk_blocks_are_read_and_deleted() {
     assert_eq!(world.store().usage()[0].failed, None);
 }
 
-/// Killed with segments of both lanes that are not ended, in three replicas.
+/// Returns a killed store with three replicas, each with an active small and an active bulk segment. Also returns the
+/// blocks that were written.
 fn killed() -> (World, Vec<(BlockId, Bytes)>) {
     let mut world = World::new(1);
     let lengths = (1..=3).flat_map(|id| [(block(id, 1), 5000), (block(id, 2), 200_000)]);
@@ -89,7 +91,7 @@ fn a_disk_that_fills_up_at_any_moment_of_a_start_is_served() {
         world.open();
         are_served(&world, &blocks);
         if world.store().usage()[0].available_bytes > 0 {
-            assert!(writes >= 6, "each segment had to be ended");
+            assert!(writes >= 6, "recovery must end all six segments");
             break;
         }
     }
@@ -149,7 +151,7 @@ fn a_full_disk_gets_the_space_of_deleted_blocks_back() {
     world.disk.faults.set_available(0);
     world.clock.advance(1000);
     world.background();
-    // What stays has to be copied into what is kept back.
+    // Compaction must copy the remaining blocks into the reserved space.
     world.delete(1, 1, 44, 1).unwrap();
     for _ in 0..3 {
         world.clock.advance(61_000);
@@ -164,13 +166,13 @@ fn what_a_full_disk_had_no_room_to_remove_goes_once_it_has() {
     let mut world = World::new(1);
     world.put(block(1, 1), &content(block(1, 1), 5000)).unwrap();
     world.close(1, 1).unwrap();
-    // Others take what was kept back, too, a slice at a time.
+    // Another process also takes the reserved space, as each slice is released.
     for _ in 0..5 {
         world.disk.faults.set_available(0);
         world.clock.advance(1000);
         world.background();
     }
-    // Enough for a tombstone, too little for the index.
+    // Enough space for a tombstone, but not for an index flush.
     world.disk.faults.set_available(5000);
     world.delete(1, 1, 1, 1).unwrap();
     let full = world.segments().len();
@@ -179,14 +181,18 @@ fn what_a_full_disk_had_no_room_to_remove_goes_once_it_has() {
         world.clock.advance(61_000);
         world.settle();
     }
-    assert!(world.segments().len() < full, "without another delete: {:?}", world.segments());
+    assert!(
+        world.segments().len() < full,
+        "the removal must be retried without another delete: {:?}",
+        world.segments()
+    );
     assert_eq!(world.store().usage()[0].failed, None);
 }
 
 #[test]
 fn a_segment_for_whose_manifest_a_full_disk_had_no_room_goes_later() {
     let mut world = World::new(1);
-    // So many that their list is longer than what will be left of the disk.
+    // Use so many members that the manifest is larger than the remaining free space.
     let members: Vec<Bytes> = (0..70_000_u128).map(|n| Bytes::from(n.to_be_bytes().to_vec())).collect();
     let (data, new) = (content(block(1, 1), 5000), NewReplica { members: &members, media: None });
     let (told, done) = answer();
@@ -202,7 +208,7 @@ fn a_segment_for_whose_manifest_a_full_disk_had_no_room_goes_later() {
         world.clock.advance(61_000);
         world.settle();
     }
-    assert_eq!(world.segments().len(), 2, "there is no room for a manifest");
+    assert_eq!(world.segments().len(), 2, "the segment must stay while the manifest cannot be written");
     world.disk.faults.clear();
     world.clock.advance(61_000);
     world.settle();
@@ -231,13 +237,16 @@ fn a_replica_may_be_removed_while_the_index_of_a_full_disk_takes_nothing() {
     outcome(&removed).unwrap();
     assert_eq!(world.report(1), None);
     assert_eq!(world.store().usage()[0].failed, None);
-    assert!(world.store().shared().places(container(1)).is_empty(), "what is left would be mixed with another");
+    assert!(
+        world.store().shared().places(container(1)).is_empty(),
+        "a new replica must not mix with the leftover files"
+    );
     assert_eq!(world.read(block(2, 1), 1, 5000).unwrap(), data);
     world.indexes[0].set_full(false);
     world.settle();
     assert_eq!(world.segments().len(), 1, "{:?}", world.segments());
     assert_eq!(world.store().shared().places(container(1)).len(), 1);
-    // The power may fail at any time: nothing of it comes back.
+    // The removed replica must not come back after a power failure.
     world.crash();
     assert_eq!(world.report(1), None);
     world.check_totals();
@@ -264,7 +273,7 @@ fn changes_wait_for_a_full_disk_however_long_and_blocks_are_read() {
         world.clock.advance(1000);
         watchdog::look(&shared, shared.clock.boot());
     }
-    assert_eq!(volume.failure(), None, "it is full, and does not hang");
+    assert_eq!(volume.failure(), None, "a full disk must not count as hung");
     assert!(put.lock().is_none());
     assert_eq!(world.read(block(1, 1), 1, 5000).unwrap(), data);
     world.indexes[0].set_full(false);
@@ -289,14 +298,14 @@ fn pages_that_a_full_disk_did_not_take_back_are_given_back_later() {
     let is_punched = |world: &World| world.file(&path)[8192..1 << 20].iter().all(|byte| *byte == 0);
     world.disk.faults.set_available(0);
     world.background();
-    // The second turn knows that the disk is full, and tries again at once.
+    // The second tick sees that the disk is full, and retries immediately.
     world.background();
     world.disk.faults.clear();
     world.background();
-    assert!(!is_punched(&world), "it was refused");
+    assert!(!is_punched(&world), "punching must have failed on the full disk");
     world.clock.advance(10_000);
     world.background();
-    assert!(is_punched(&world), "without another delete");
+    assert!(is_punched(&world), "punching must be retried without another delete");
     assert_eq!(world.store().usage()[0].failed, None);
 }
 
@@ -316,10 +325,10 @@ fn a_replica_may_go_while_a_segment_of_it_waits_to() {
     outcome(&removed).unwrap();
     world.clock.advance(60_001);
     world.settle();
-    assert_eq!(world.store().usage()[0].failed, None, "the disk is as good as before");
+    assert_eq!(world.store().usage()[0].failed, None, "the volume must stay in use");
 }
 
-/// Space runs out at every moment of a replica's life in turn, and comes back.
+/// Runs out of space at each point of a put, finish, delete and close in turn, and then frees the space again.
 #[test]
 fn a_disk_that_fills_up_is_no_failed_one() {
     let whole = |answer: &Answer| {
@@ -367,7 +376,7 @@ fn a_disk_that_fills_up_is_no_failed_one() {
     }
 }
 
-/// Lets a minute pass, in which the background compacts.
+/// Advances the clock by a minute, running compaction along the way.
 fn wait_a_minute(world: &mut World) {
     for _ in 0..12 {
         world.clock.advance(5_001);
@@ -381,7 +390,7 @@ fn segment_bytes(world: &World) -> u64 {
 
 #[test]
 fn deleting_part_of_a_full_disk_frees_its_space_and_writes_resume() {
-    // Size of the blocks, every how many are deleted, and whether the container is closed before.
+    // Each case has the block size, the interval between deleted blocks, and whether the container is closed first.
     for (size, every, closed) in [(64 << 10, 3, false), (64 << 10, 7, true), (4000, 3, false), (120 << 10, 2, true)] {
         let mut world = World::new(1);
         world.disk.mount(&World::volume_path(0), 12 << 20);
@@ -393,7 +402,7 @@ fn deleting_part_of_a_full_disk_frees_its_space_and_writes_resume() {
         }
         wait_a_minute(&mut world);
         assert_eq!(code(world.put(block(2, 0), &data)), ErrorCode::DiskFull);
-        // The reserve takes no space on this simulated mount, so releasing it makes no room for a large flush.
+        // The reserve takes no space on this simulated mount, so releasing it frees nothing for a large flush.
         ozone_kvstore::Store::flush(&world.indexes[0]).unwrap();
         let full = segment_bytes(&world);
         let deletes: Vec<_> = (0..count).step_by(every).map(|local| world.delete_later(1, local, 1, 1)).collect();

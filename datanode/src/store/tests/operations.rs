@@ -1,4 +1,4 @@
-//! The store, call by call, on a disk in memory.
+//! Tests of each store operation, on an in-memory disk.
 
 use bytes::Bytes;
 use ozone_common::ErrorCode;
@@ -29,7 +29,7 @@ fn a_small_block_is_read_back_in_any_part() {
                 assert_eq!(read, data[offset..offset + count], "{length}: {offset}+{count}");
             }
         }
-        // As committed at less.
+        // Read the block as if it had been committed with a shorter length.
         if length > 2 {
             assert_eq!(world.read(block, 1, length - 2).unwrap(), data[..length - 2], "{length}");
         }
@@ -43,7 +43,7 @@ fn a_small_block_is_read_back_in_any_part() {
     world.check_totals();
 }
 
-/// Batches of the bulk lane are written in whole pages.
+/// The bulk writer writes its batches in whole pages.
 #[test]
 fn a_payload_may_end_anywhere_in_its_page() {
     let mut world = World::new(1);
@@ -75,7 +75,7 @@ fn puts_that_must_not_be_are_refused_without_a_trace() {
         crcs: vec![7],
     };
     world.store().put_small(put.clone(), data.clone(), done);
-    assert_eq!(code(outcome(&told)), ErrorCode::Corrupt, "damaged on the way");
+    assert_eq!(code(outcome(&told)), ErrorCode::Corrupt, "corrupted in transit");
     let (told, done) = answer();
     let members = [Bytes::from_static(b"short")];
     let crcs = ozone_common::checksum::windows(&data);
@@ -84,7 +84,7 @@ fn puts_that_must_not_be_are_refused_without_a_trace() {
         data.clone(),
         done,
     );
-    assert_eq!(code(outcome(&told)), ErrorCode::InvalidArgument, "members that are no ids");
+    assert_eq!(code(outcome(&told)), ErrorCode::InvalidArgument, "invalid member IDs");
     world.settle();
     assert!(world.report(1).is_none() && world.segments().is_empty());
 
@@ -94,7 +94,7 @@ fn puts_that_must_not_be_are_refused_without_a_trace() {
     outcome(&first).unwrap();
     assert_eq!(code(outcome(&twice)), ErrorCode::InvalidBlock);
     let stale = world.put_later(block(1, 2), 2, &data, Durability::Disk);
-    assert_eq!(code(outcome(&stale)), ErrorCode::StaleEpoch, "the replica was made under epoch 3");
+    assert_eq!(code(outcome(&stale)), ErrorCode::StaleEpoch, "the replica was created under epoch 3");
     world.close(1, 3).unwrap();
     let late = world.put_later(block(1, 3), 3, &data, Durability::Disk);
     assert_eq!(code(outcome(&late)), ErrorCode::ContainerNotOpen);
@@ -117,7 +117,7 @@ fn a_block_in_chunks_is_read_once_finished() {
     }
     world.settle();
     answers.iter().for_each(|answer| outcome(answer).unwrap());
-    assert_eq!(code(world.read(block, 1, 100)), ErrorCode::BlockNotFound, "it is not final");
+    assert_eq!(code(world.read(block, 1, 100)), ErrorCode::BlockNotFound, "the block is not final yet");
     world.finish(writer, at).unwrap();
     assert_eq!(world.read(block, 1, at).unwrap(), data);
     for (offset, length) in [(0, 1), ((1 << 20) - 1, 2), (3 << 20, 2 << 20), (at - 1, 1), (5 << 20, 100)] {
@@ -138,7 +138,7 @@ fn chunks_out_of_order_end_the_block() {
     let cases: [(&str, &[(usize, usize)]); 3] = [
         ("a gap", &[(0, WINDOW), (2 * WINDOW, WINDOW)]),
         ("a repeat", &[(0, WINDOW), (0, WINDOW)]),
-        ("after a part of a window", &[(0, 100), (100, WINDOW)]),
+        ("after a partial window", &[(0, 100), (100, WINDOW)]),
     ];
     for (local, (what, chunks)) in cases.into_iter().enumerate() {
         let mut writer = world.open_block(block(1, local as u32), 1).unwrap();
@@ -150,14 +150,14 @@ fn chunks_out_of_order_end_the_block() {
     }
     let mut writer = world.open_block(block(1, 9), 1).unwrap();
     world.append(&mut writer, 0, data.slice(..10)).unwrap();
-    assert_eq!(code(world.finish(writer, 11)), ErrorCode::OutOfOrder, "another length");
+    assert_eq!(code(world.finish(writer, 11)), ErrorCode::OutOfOrder, "wrong length");
 }
 
 #[test]
 fn a_seal_fixes_a_block_at_any_length() {
     let mut world = World::new(1);
     let total = (2 << 20) + 5;
-    // Chunk ends, window ends, within windows, all of it, nothing of it.
+    // Seal at a chunk boundary, at a window boundary, within windows, at the full length and at zero.
     for (local, length) in [1 << 20, (1 << 20) + WINDOW, (1 << 20) + 17, 5, total, 0, total - 1].into_iter().enumerate()
     {
         let block = block(1, local as u32);
@@ -167,7 +167,7 @@ fn a_seal_fixes_a_block_at_any_length() {
         world.append(&mut writer, 1 << 20, data.slice(1 << 20..)).unwrap();
         assert_eq!(code(world.seal(block, 2, Some(total as u64 + 1))), ErrorCode::BlockNotFound);
         assert_eq!(world.seal(block, 2, Some(length as u64)).unwrap(), length as u64);
-        assert_eq!(world.seal(block, 2, Some(length as u64)).unwrap(), length as u64, "a repeat");
+        assert_eq!(world.seal(block, 2, Some(length as u64)).unwrap(), length as u64, "a repeated seal");
         assert_eq!(world.seal(block, 2, None).unwrap(), length as u64);
         let late = World::append_later(&mut writer, total, data.slice(..1));
         assert_eq!(code(outcome(&late)), ErrorCode::StaleEpoch);
@@ -175,9 +175,9 @@ fn a_seal_fixes_a_block_at_any_length() {
         assert_eq!(code(world.seal(block, 2, Some(length as u64 + 1))), ErrorCode::StaleEpoch);
         if length > 0 {
             assert_eq!(world.read(block, 2, length).unwrap(), data[..length]);
-            assert_eq!(world.read(block, 1, length).unwrap(), data[..length], "an older epoch of the reader");
+            assert_eq!(world.read(block, 1, length).unwrap(), data[..length], "a reader with an older epoch");
         }
-        // And once more, shorter, under a higher epoch.
+        // Seal again under a higher epoch, at a shorter length.
         let shorter = length / 2;
         assert_eq!(world.seal(block, 3, Some(shorter as u64)).unwrap(), shorter as u64);
         if shorter > 0 {
@@ -187,7 +187,7 @@ fn a_seal_fixes_a_block_at_any_length() {
     }
     let before = world.rows();
     world.lose_index();
-    assert_eq!(world.rows(), before, "the index made anew is the same");
+    assert_eq!(world.rows(), before, "the rebuilt index must be identical");
     world.crash();
     assert_eq!(world.rows(), before);
 }
@@ -196,7 +196,7 @@ fn a_seal_fixes_a_block_at_any_length() {
 fn a_promise_keeps_what_comes_late_out() {
     let mut world = World::new(1);
     let data = content(block(1, 1), 100);
-    assert_eq!(world.seal(block(1, 1), 5, None).unwrap(), 0, "nothing is here");
+    assert_eq!(world.seal(block(1, 1), 5, None).unwrap(), 0, "the block does not exist yet");
     let late = world.put_later(block(1, 1), 4, &data, Durability::Disk);
     world.settle();
     assert_eq!(code(outcome(&late)), ErrorCode::StaleEpoch);
@@ -204,7 +204,7 @@ fn a_promise_keeps_what_comes_late_out() {
     world.settle();
     outcome(&fine).unwrap();
     assert_eq!(world.read(block(1, 1), 5, 100).unwrap(), data);
-    // A writer under the promised epoch goes on, one below it does not.
+    // A promise also stops a writer that has already opened its block under a lower epoch.
     let mut below = world.open_block(block(1, 2), 5).unwrap();
     world.append(&mut below, 0, content(block(1, 2), WINDOW)).unwrap();
     assert_eq!(world.seal(block(1, 2), 6, None).unwrap(), WINDOW as u64);
@@ -246,7 +246,7 @@ fn deleted_blocks_are_gone_and_their_ids_spent() {
     world.check_totals();
     assert_eq!(code(world.delete(1, 1, 0, 9)), ErrorCode::InvalidArgument);
     assert_eq!(code(world.delete(1, 1 << 23, 1 << 24, 9)), ErrorCode::InvalidArgument);
-    // A container that never was here: its late writers are kept out as well.
+    // A delete also rejects late writes to a container that this store never had.
     world.delete(2, 3, 1, 9).unwrap();
     assert_eq!(code(world.put(block(2, 3), &content(block(2, 3), 10))), ErrorCode::BlockDeleted);
     let before = world.rows();
@@ -271,7 +271,7 @@ fn a_replica_closes_with_the_same_digest_wherever_it_is() {
         world.restart();
         assert_eq!(world.report(1).unwrap().digest, after);
         world.lose_index();
-        assert_eq!(world.report(1).unwrap().digest, after, "computed anew");
+        assert_eq!(world.report(1).unwrap().digest, after, "after an index rebuild");
         (report.digest.unwrap(), after.unwrap())
     };
     assert_eq!(digest(&[1, 2, 3, 4], 1), digest(&[4, 2, 1, 3], 2));
@@ -299,13 +299,13 @@ fn closing_waits_for_those_who_may_come_back() {
     given_up.abandon();
     drop(left);
     world.settle();
-    assert_eq!(world.report(1).unwrap().state, ReplicaState::Closing, "someone may seal block 3");
+    assert_eq!(world.report(1).unwrap().state, ReplicaState::Closing, "block 3 may still be sealed");
     world.clock.advance(30_001);
     world.settle();
     let report = world.report(1).unwrap();
     assert_eq!((report.state, report.block_count, report.epoch), (ReplicaState::Closed, 2, 2));
     assert_eq!(code(world.seal(block(1, 3), 2, Some(WINDOW as u64))), ErrorCode::BlockNotFound);
-    // A final block's epoch may still rise: its writer may have lost another member meanwhile.
+    // A final block's epoch can still increase, because its writer may have lost another member datanode.
     assert_eq!(world.seal(block(1, 1), 3, Some(2 * WINDOW as u64)).unwrap(), 2 * WINDOW as u64);
     assert_eq!(world.read(block(1, 1), 3, WINDOW).unwrap(), data);
     assert_ne!(world.report(1).unwrap().digest, report.digest);
@@ -340,7 +340,7 @@ fn a_restart_ends_writing_and_keeps_what_can_be_sealed() {
     assert_eq!(world.seal(block(1, 1), 2, Some(WINDOW as u64)).unwrap(), WINDOW as u64);
     assert_eq!(world.read(block(1, 1), 2, WINDOW).unwrap(), data[..WINDOW]);
     world.settle();
-    assert_eq!(world.report(1).unwrap().state, ReplicaState::Closing, "nobody told it to close");
+    assert_eq!(world.report(1).unwrap().state, ReplicaState::Closing, "no close was requested yet");
     world.close(1, 2).unwrap();
     assert_eq!(world.report(1).unwrap().state, ReplicaState::Closed);
 }
@@ -363,9 +363,9 @@ fn a_lost_sector_costs_a_start_one_replica_and_no_disk() {
             world.disk.lose_sector(&segment, offset);
             for _ in 0..2 {
                 world.restart();
-                assert_eq!(world.store().usage()[0].failed, None, "sector of {offset}");
+                assert_eq!(world.store().usage()[0].failed, None, "sector at {offset}");
                 assert_eq!(world.read(block(2, 1), 1, 5_000).unwrap(), content(block(2, 1), 5_000));
-                assert_eq!(world.report(1).unwrap().state, ReplicaState::Unhealthy, "sector of {offset}");
+                assert_eq!(world.report(1).unwrap().state, ReplicaState::Unhealthy, "sector at {offset}");
             }
         }
     }
@@ -380,7 +380,7 @@ fn a_failed_sync_takes_the_volume_out() {
     world.disk.faults.fail_syncs_after(0);
     assert_eq!(code(world.put(block(1, 2), &data)), ErrorCode::VolumeFailed);
     world.disk.faults.clear();
-    assert_eq!(code(world.put(block(1, 3), &data)), ErrorCode::VolumeFailed, "for good");
+    assert_eq!(code(world.put(block(1, 3), &data)), ErrorCode::VolumeFailed, "the volume must stay failed");
     assert_eq!(code(world.read(block(1, 1), 1, 5000)), ErrorCode::VolumeFailed);
     assert_eq!(code(world.seal(block(1, 1), 2, None)), ErrorCode::VolumeFailed);
     let changes = world.store().take_changes();
@@ -407,11 +407,11 @@ fn a_flipped_byte_is_found_reported_and_quarantined() {
         let changes = world.store().take_changes();
         assert_eq!(changes.corrupt.iter().map(|corrupt| corrupt.block).collect::<Vec<_>>(), [block(1, 1)]);
         assert_eq!(world.report(1).unwrap().state, ReplicaState::Unhealthy);
-        assert_eq!(world.read(block(1, 2), 1, 5000).unwrap(), data, "what is good is still given");
+        assert_eq!(world.read(block(1, 2), 1, 5000).unwrap(), data, "intact blocks must stay readable");
         assert_eq!(code(world.put(block(1, 3), &data)), ErrorCode::ContainerNotOpen);
         world.restart();
-        assert_eq!(world.report(1).unwrap().state, ReplicaState::Unhealthy, "it is remembered");
-        // A complaint about a good block changes nothing.
+        assert_eq!(world.report(1).unwrap().state, ReplicaState::Unhealthy, "the quarantine must be durable");
+        // Reporting an intact block as corrupt changes nothing.
         world.store().report_corrupt(block(1, 2), 0);
         world.settle();
         assert!(world.store().take_changes().corrupt.is_empty());
@@ -434,7 +434,7 @@ fn damage_in_the_middle_is_told_from_a_torn_tail() {
         assert_eq!(world.read(block(1, local), 1, 5000).unwrap(), data, "{local}");
     }
     assert_eq!(code(world.read(block(1, 2), 1, 5000)), ErrorCode::BlockNotFound);
-    // A missing segment of a closed replica.
+    // A missing segment also makes a closed replica unhealthy.
     world.put(block(2, 1), &data).unwrap();
     world.close(2, 1).unwrap();
     let path = world.segments().into_iter().find(|path| path.to_string_lossy().contains("0000000002/")).unwrap();
@@ -461,18 +461,18 @@ fn a_power_cut_may_leave_an_empty_segment_beside_one_that_the_index_is_ahead_of(
         lost += u32::from(world.read(block(1, 1), 1, data.len()).is_err());
         assert!(!world.segments().contains(&path));
     }
-    assert!(lost > 0, "what was not synced may go");
+    assert!(lost > 0, "some seed must lose the unsynced block");
 }
 
 #[test]
 fn space_comes_back() {
     let mut world = World::new(1);
-    // Small blocks: the sparse segment is written again without them.
+    // Small blocks are reclaimed by rewriting the sparse segment.
     let small = content(block(1, 1), 100 << 10);
     for local in 0..100 {
         world.put(block(1, local), &small).unwrap();
     }
-    // Large ones: their pages are punched.
+    // Large blocks are reclaimed by punching holes.
     let large = content(block(1, 200), 1 << 20);
     for local in 200..204 {
         let mut writer = world.open_block(block(1, local), 1).unwrap();
@@ -488,7 +488,7 @@ fn space_comes_back() {
         let bulk = world.segments().into_iter().find(|path| path.extension().unwrap() == "bulk").unwrap();
         world.file(&bulk).iter().filter(|byte| **byte == 0).count()
     };
-    assert!(zeros(&world) > 2 << 20, "pages are given back");
+    assert!(zeros(&world) > 2 << 20, "holes must be punched");
     let check = |world: &World| {
         for local in (0..10).filter(|local| *local != 3) {
             assert_eq!(world.read(block(1, local), 1, small.len()).unwrap(), small, "{local}");
@@ -512,10 +512,10 @@ fn space_comes_back() {
     check(&world);
     assert_eq!(world.rows(), rows);
     assert_eq!(world.report(1).unwrap().digest, digest);
-    assert_eq!(world.report(1).unwrap().state, ReplicaState::Closed, "no segment is missed");
+    assert_eq!(world.report(1).unwrap().state, ReplicaState::Closed, "no segment may be reported missing");
     world.delete(1, 0, 300, 3).unwrap();
     world.settle();
-    assert!(!world.segments().iter().any(|path| path.extension().unwrap() == "bulk"), "nothing live, no file");
+    assert!(!world.segments().iter().any(|path| path.extension().unwrap() == "bulk"), "dead segments must be removed");
     world.restart();
     assert_eq!(world.report(1).unwrap().state, ReplicaState::Closed);
 }
@@ -526,7 +526,7 @@ fn volumes_share_containers_and_fail_alone() {
     let told = world.store().usage();
     assert_eq!(told.len(), 1);
     assert!(told[0].failed.is_none() && told[0].capacity_bytes > told[0].available_bytes);
-    // A seal for a block whose record is still on its way is to be asked again.
+    // A seal must be retried if the block's record is still in flight.
     let data = content(block(1, 1), 10);
     let put = world.put_later(block(1, 1), 1, &data, Durability::Disk);
     let (told, done) = answer();
@@ -545,10 +545,10 @@ fn a_start_does_without_a_disk_that_hangs() {
     let until = std::sync::Arc::new(parking_lot::Mutex::new(()));
     world.hanging = Some((1, until.clone()));
     world.restart();
-    assert_eq!(world.store().usage()[1].failed, None, "it was this process that stood still");
+    assert_eq!(world.store().usage()[1].failed, None, "a suspended process must not count as a hung disk");
     let _hangs = until.lock();
     world.restart();
-    assert!(world.store().usage()[1].failed.as_ref().unwrap().contains("it hangs"));
+    assert!(world.store().usage()[1].failed.as_ref().unwrap().contains("opening the volume made no progress"));
     assert_eq!(world.read(block(1, 1), 1, 5000).unwrap(), data);
 }
 
@@ -564,7 +564,7 @@ fn a_disk_that_hangs_is_taken_out_of_use_and_the_other_goes_on() {
     let shared = world.store().shared().clone();
     let hanging = shared.volume_of(&shared.get(container(1)).unwrap()).unwrap().clone();
     assert_ne!(hanging.number, shared.get(container(2)).unwrap().volume);
-    // A lane is in the middle of something, and a block waits behind it.
+    // A writer thread is stuck in a disk access, and a put is queued behind it.
     let access = hanging.accesses.begin();
     let waits = world.put_later(block(1, 2), 1, &data, Durability::Disk);
     let late = world.put_later(block(1, 3), 1, &data, Durability::Disk);
@@ -577,14 +577,14 @@ fn a_disk_that_hangs_is_taken_out_of_use_and_the_other_goes_on() {
         })
     };
     let looked = wait(50_000, shared.clock.boot());
-    // This process stood still, and the access with it.
+    // The whole process is suspended, including the access.
     world.clock.advance(3_600_000);
     let looked = watchdog::look(&shared, looked);
     let looked = wait(59_000, looked);
-    assert!(waits.lock().is_none() && hanging.failure().is_none(), "it is slow");
+    assert!(waits.lock().is_none() && hanging.failure().is_none(), "the timeout has not expired yet");
     wait(1000, looked);
     assert_eq!(code(outcome(&waits)), ErrorCode::VolumeFailed);
-    let Err(Refused(job, error)) = hanging.small.push(job) else { panic!("nobody would ever answer it") };
+    let Err(Refused(job, error)) = hanging.small.push(job) else { panic!("a hung volume accepted a job") };
     job.refuse(error);
     assert_eq!(code(outcome(&late)), ErrorCode::VolumeFailed);
     assert_eq!(code(world.read(block(1, 1), 1, 5000)), ErrorCode::VolumeFailed);
@@ -599,7 +599,7 @@ fn a_disk_that_takes_no_writes_is_found_without_any_client() {
     let mut world = World::new(1);
     world.disk.faults.fail_syncs_after(0);
     world.settle();
-    assert_eq!(world.store().usage()[0].failed, None, "nothing was written");
+    assert_eq!(world.store().usage()[0].failed, None, "the probe has not run yet");
     world.clock.advance(60_000);
     world.background();
     let failed = world.store().usage()[0].failed.clone().unwrap();
@@ -615,7 +615,7 @@ fn no_replica_begins_on_a_disk_that_failed_while_places_were_looked_for() {
     for left in [1, 0] {
         let places = shared.places(container(1));
         assert_eq!(places.len(), left + 1);
-        shared.fail(places[0], &places[0].error("it broke"));
+        shared.fail(places[0], &places[0].error("simulated failure"));
         let begun = shared.begin(container(1), 1, NewReplica::default(), places);
         if left == 0 {
             assert_eq!(code(begun), ErrorCode::VolumeFailed);
@@ -638,9 +638,9 @@ fn who_has_all_its_disks_again_knows_what_it_never_had() {
         report.place
     };
     world.store().complete_since(None);
-    assert_eq!(close(&mut world), 0, "it may be on a disk that is away");
+    assert_eq!(close(&mut world), 0, "the replica may be on an offline disk");
     world.store().complete_since(Some(900_000));
-    assert_eq!(close(&mut world), 0, "by a clock that is ahead");
+    assert_eq!(close(&mut world), 0, "the SCM's clock may be ahead");
     world.store().complete_since(Some(800_000));
     assert_eq!(close(&mut world), 1);
 }
@@ -672,5 +672,5 @@ fn a_replica_that_is_removed_is_not_closed_any_more() {
         (state.phase, state.leaving) = (closing, Leaving::Ending);
     }
     assert!(matches!(try_close(&shared, &replica), Look::Done));
-    assert_eq!(replica.state.lock().phase, closing, "its segments are ended, and its folder may be gone");
+    assert_eq!(replica.state.lock().phase, closing, "the removal may already have deleted the directory");
 }

@@ -1,4 +1,4 @@
-//! The store between two effects: what a crash, a refusal or somebody else's call in between must not change.
+//! Tests of ordering: a crash, a refused job or a concurrent call between two steps must not change the outcome.
 
 use ozone_common::ErrorCode;
 
@@ -8,7 +8,7 @@ use crate::store::{Durability, ReplicaState};
 #[test]
 fn a_crash_after_compaction_misses_no_segment() {
     let small = content(block(1, 1), 100 << 10);
-    // What of the index survives the kill is the seed's choice.
+    // The seed decides how much of the index survives the kill.
     for seed in 0..12 {
         let mut world = World::new(seed);
         let puts = (0..100).map(|local| world.put_later(block(1, local), 1, &small, Durability::Disk));
@@ -23,7 +23,7 @@ fn a_crash_after_compaction_misses_no_segment() {
             world.clock.advance(60_001);
             world.settle();
         }
-        assert!(!world.segments().contains(&before[0]), "the sparse segment is gone");
+        assert!(!world.segments().contains(&before[0]), "the sparse segment must be removed");
         world.kill();
         assert_eq!(world.report(1).unwrap().state, ReplicaState::Closing, "seed {seed}");
         for local in 0..10 {
@@ -44,7 +44,7 @@ fn a_put_is_queued_under_the_hold_that_judged_it() {
     let shared = world.store().shared().clone();
     let replica = shared.get(container(1)).unwrap();
     let queue = &shared.volume_of(&replica).unwrap().small;
-    // Nobody gets into the queue: were the replica free meanwhile, a delete or a close could overtake the put that it takes for queued.
+    // Block the queue. If the put released the replica's lock while it waits, a delete or a close could overtake it.
     let held = queue.hold();
     let late = std::thread::scope(|scope| {
         let put = scope.spawn(|| world.put_later(block(1, 2), 1, &data, Durability::Disk));
@@ -52,7 +52,7 @@ fn a_put_is_queued_under_the_hold_that_judged_it() {
         while taken < 1000 {
             match replica.state.try_lock() {
                 Some(state) => {
-                    assert_eq!(state.in_flight, 0, "it was judged");
+                    assert_eq!(state.in_flight, 0, "the put released the lock before it was queued");
                     taken = 0;
                 }
                 None => taken += 1,
@@ -71,7 +71,7 @@ fn a_delete_on_its_way_keeps_out_what_comes_after_it() {
     for length in [100, 200 << 10] {
         let mut world = World::new(1);
         let data = content(block(1, 1), length);
-        // A promise for a block makes a put of it possible though its id is known.
+        // A promise allows a put of the block although its ID is already known.
         assert_eq!(world.seal(block(1, 1), 2, None).unwrap(), 0);
         let delete = world.delete_later(1, 1, 1, 1);
         let put = world.put_later(block(1, 1), 2, &data, Durability::Disk);
@@ -95,7 +95,7 @@ fn a_put_that_fails_frees_no_id_that_was_deleted_meanwhile() {
     world.disk.faults.set_available(0);
     let jobs = world.store().shared().clone();
     let delete = world.delete_later(1, 2, 1, 1);
-    // The put alone meets the full disk.
+    // Hold the delete back, so that only the put finds the disk full.
     let queue = &jobs.volumes().next().unwrap().small;
     let delete_job = queue.take_back().unwrap();
     while world.lanes.iter_mut().any(|lane| lane.turn()) {}

@@ -1,4 +1,5 @@
-//! Replicas on their way from one disk volume to another: there is always one, wherever it stops.
+//! Tests of moving replicas between disk volumes, and of disks that go offline and return. Wherever a move is
+//! interrupted, exactly one replica remains.
 
 use std::path::PathBuf;
 
@@ -15,7 +16,8 @@ use crate::store::{Durability, PutSmall, Read, ReplicaState};
 const SMALL: usize = 12;
 const LARGE: usize = 256 << 10;
 
-/// A closed replica of container 1 with small and large blocks, some of them deleted, on the first of two disk volumes.
+/// Returns a fixture with two disk volumes. The first has a closed replica of container 1 with small and large blocks,
+/// some of them deleted.
 fn filled(seed: u64) -> World {
     let mut world = World::new(seed);
     for local in 1..=SMALL as u32 {
@@ -36,7 +38,8 @@ fn filled(seed: u64) -> World {
     world
 }
 
-/// Copies the replica of container 1 to a disk volume, with `meanwhile` at each piece; the background does the rest once it has its turns.
+/// Copies the replica of container 1 to volume `target`, calling `on_chunk` for each chunk. Background work then
+/// completes the move.
 fn begin(world: &World, target: usize, mut meanwhile: impl FnMut()) -> bool {
     let shared = world.store().shared();
     let Some(replica) = shared.get(container(1)) else { return false };
@@ -48,10 +51,10 @@ fn begin(world: &World, target: usize, mut meanwhile: impl FnMut()) -> bool {
 }
 
 fn place(world: &World) -> usize {
-    world.store().shared().get(container(1)).expect("it is here").volume
+    world.store().shared().get(container(1)).expect("the replica should exist").volume
 }
 
-/// Folders of the container, on whichever disk volume.
+/// Returns the directories on all disk volumes that contain segments.
 fn folders(world: &World) -> Vec<PathBuf> {
     let folder = |path: PathBuf| path.parent().map(PathBuf::from);
     let mut folders: Vec<PathBuf> = world.segments().into_iter().filter_map(folder).collect();
@@ -59,12 +62,13 @@ fn folders(world: &World) -> Vec<PathBuf> {
     folders
 }
 
+/// Advances the clock until the old files of a moved replica are deleted.
 fn linger(world: &mut World) {
     world.clock.advance(60_001);
     world.settle();
 }
 
-/// All that was not deleted can be read, and nothing else.
+/// Asserts that exactly the blocks that were not deleted are readable.
 fn check(world: &World, deleted: &[u32]) {
     for local in (1..=SMALL as u32).chain(40..42) {
         let length = if local < 40 { 1 + 997 * local as usize } else { LARGE };
@@ -97,16 +101,16 @@ fn a_replica_moves_while_it_is_read_and_deleted_from() {
     assert_eq!((after.state, after.block_count), (ReplicaState::Closed, before.block_count - 1));
     let mut data = Vec::new();
     while data.len() < LARGE {
-        let Placed::Own(bytes) = planned.next_piece(None).unwrap().data else { panic!("no memory was given") };
+        let Placed::Own(bytes) = planned.next_piece(None).unwrap().data else { panic!("no buffer was passed") };
         data.extend_from_slice(&bytes);
     }
-    assert_eq!(data, content(block(1, 40), LARGE), "what was planned before goes on");
+    assert_eq!(data, content(block(1, 40), LARGE), "a read planned before the move must complete");
     linger(&mut world);
     assert_eq!(folders(&world), [World::volume_path(1).join("containers/0000000001")]);
     check(&world, &[41]);
     world.check_totals();
 
-    // Back again; the rows are then what they would have been.
+    // Move the replica back. It must match a replica that never moved.
     assert!(begin(&world, 0, || ()));
     world.settle();
     linger(&mut world);
@@ -129,7 +133,8 @@ fn there_is_one_replica_after_a_crash_at_any_effect() {
             let mut world = filled(effects);
             world.disk.faults.stop_after(effects);
             begin(&world, 1, || ());
-            // Of what is on a disk that failed, deletes are done; others have the rest of it.
+            // A delete counts as done only if no disk failed. A replica on a failed disk is replaced from other
+            // datanodes.
             let is_done = |world: &World, answer: Answer| {
                 let is_sound = world.store().usage().iter().all(|volume| volume.failed.is_none());
                 is_sound && answer.lock().take().is_some_and(|outcome| outcome.is_ok())
@@ -147,19 +152,19 @@ fn there_is_one_replica_after_a_crash_at_any_effect() {
             } else {
                 world.kill()
             }
-            let found = world.report(1).expect("there is one");
+            let found = world.report(1).expect("a replica should exist");
             assert_eq!(found.state, ReplicaState::Closed, "{effects}");
-            // A delete that was not answered may have happened.
+            // An unacknowledged delete may have taken effect.
             let is_gone = |local| world.read(block(1, local), 1, 1 + 997 * local as usize).is_err();
             let gone: Vec<u32> = [9, 10].into_iter().filter(|local| is_gone(*local)).collect();
-            assert!(!deleted[0] || gone.contains(&9), "{effects}: what was deleted is back");
-            assert!(!deleted[1] || gone.contains(&10), "{effects}: what was deleted is back");
+            assert!(!deleted[0] || gone.contains(&9), "{effects}: a deleted block came back");
+            assert!(!deleted[1] || gone.contains(&10), "{effects}: a deleted block came back");
             check(&world, &gone);
             world.settle();
             world.check_totals();
             assert_eq!(folders(&world).len(), 1, "{effects}: {:?}", folders(&world));
             moved += place(&world);
-            // Nothing is in the way of the next.
+            // The interrupted move must not block the next one.
             let target = 1 - place(&world);
             assert!(begin(&world, target, || ()), "{effects}");
             world.settle();
@@ -168,7 +173,7 @@ fn there_is_one_replica_after_a_crash_at_any_effect() {
             check(&world, &gone);
             world.rows();
             if is_whole {
-                assert!(moved > 1, "some crashes came late");
+                assert!(moved > 1, "some crashes must come after the move completed");
                 break;
             }
         }
@@ -242,7 +247,7 @@ fn a_disk_that_is_added_gets_its_share() {
     world.disk.mount(&World::volume_path(2), 16 << 20);
     world.restart();
     let mut balancer = Balancer::new(world.store().shared().clone());
-    // The first that is to go finds its place taken.
+    // Make the first move fail: its directory already exists on both target volumes.
     for volume in 1..3 {
         world.disk.create_dir_all(&World::volume_path(volume).join("containers/0000000014")).unwrap();
     }
@@ -272,7 +277,7 @@ fn a_disk_that_is_added_gets_its_share() {
 #[test]
 fn a_copy_made_elsewhere_has_a_place_of_its_own() {
     let mut world = filled(1);
-    // A disk that comes back with another replica of what is here.
+    // Simulate a disk that came back with an old directory for this container.
     world.disk.create_dir_all(&World::volume_path(1).join("containers/0000000002")).unwrap();
     let put = world.put_later(block(2, 1), 1, &content(block(2, 1), 10), Durability::Disk);
     world.settle();
@@ -286,21 +291,22 @@ fn a_move_from_a_disk_that_hangs_is_given_up() {
     assert!(begin(&world, 1, || ()));
     let shared = world.store().shared().clone();
     relocate::go_on(&shared);
-    // The lanes are asked to end their segments, and do not come back.
+    // The writer threads are asked to end their segments, but never respond.
     let hanging = shared.volume_of(&shared.get(container(1)).unwrap()).unwrap().clone();
     let jobs: Vec<_> = [&hanging.small, &hanging.bulk].into_iter().filter_map(|queue| queue.take_back()).collect();
     assert!(!jobs.is_empty() && relocate::go_on(&shared));
-    shared.fail(&hanging, &hanging.error("it hangs"));
+    shared.fail(&hanging, &hanging.error("simulated hang"));
     relocate::go_on(&shared);
     assert!(!relocate::go_on(&shared));
     world.background();
-    assert_eq!(folders(&world).len(), 1, "the copy is gone");
-    jobs.into_iter().for_each(|job| job.refuse(hanging.error("it hung")));
+    assert_eq!(folders(&world).len(), 1, "the partial copy must be removed");
+    jobs.into_iter().for_each(|job| job.refuse(hanging.error("simulated hang")));
     assert!(!relocate::go_on(&shared));
     world.put(block(2, 1), &content(block(2, 1), 5000)).unwrap();
 }
 
-/// Containers 1 and 2 with blocks 1 and 2 each, on two disk volumes, of which that of container 1 is out of use.
+/// Returns a fixture with containers 1 and 2 on separate disk volumes, each with blocks 1 and 2. The volume of
+/// container 1 is out of use.
 fn without_a_disk() -> World {
     let mut world = World::new(1);
     world.add_volume();
@@ -316,7 +322,7 @@ fn without_a_disk() -> World {
     let shared = world.store().shared().clone();
     let away = shared.volume_of(&shared.get(container(1)).unwrap()).unwrap().clone();
     assert_ne!(away.number, shared.get(container(2)).unwrap().volume);
-    shared.fail(&away, &away.error("it hangs"));
+    shared.fail(&away, &away.error("simulated hang"));
     world.settle();
     world
 }
@@ -327,7 +333,7 @@ fn deletes_wait_for_a_disk_that_is_out_of_use() {
         let mut world = without_a_disk();
         world.delete(1, 2, 1, 7).unwrap();
         let late = world.put_later(block(1, 3), 1, &content(block(1, 3), 10), Durability::Disk);
-        assert_eq!(code(outcome(&late)), ErrorCode::ContainerNotOpen, "no writer begins it anew");
+        assert_eq!(code(outcome(&late)), ErrorCode::ContainerNotOpen, "a writer must not recreate the replica");
         if power {
             world.crash()
         } else {
@@ -341,7 +347,8 @@ fn deletes_wait_for_a_disk_that_is_out_of_use() {
     }
 }
 
-/// Nobody knows what was on it: who writes to one of its containers would begin a replica that lacks all the rest.
+/// The contents of the missing disk are unknown. A write to one of its containers would create a replica that lacks all
+/// earlier blocks.
 #[test]
 fn a_start_without_a_disk_begins_no_replica_that_may_be_there() {
     let mut world = without_a_disk();
@@ -356,7 +363,7 @@ fn a_start_without_a_disk_begins_no_replica_that_may_be_there() {
     assert_eq!(
         code(world.put(block(1, 3), &data)),
         ErrorCode::ContainerNotOpen,
-        "what was made for deletes is no place for blocks"
+        "a placeholder for deletes must not accept blocks"
     );
     world.put(block(3, 1), &data).unwrap();
     world.broken = None;
@@ -371,11 +378,11 @@ fn deletes_are_not_done_where_no_disk_is_left_to_write_them_down() {
     let mut world = without_a_disk();
     let shared = world.store().shared().clone();
     let last = shared.volume_of(&shared.get(container(2)).unwrap()).unwrap().clone();
-    shared.fail(&last, &last.error("it hangs as well"));
+    shared.fail(&last, &last.error("simulated hang"));
     assert_eq!(code(world.delete(1, 2, 1, 7)), ErrorCode::VolumeFailed);
 }
 
-/// The replica is copied here anew, on another disk, and then the first disk is back.
+/// The replica is imported again onto another disk, and then the first disk comes back.
 #[test]
 fn of_an_old_replica_and_a_new_one_the_deletes_of_both_count() {
     for deleted in [false, true] {
@@ -430,14 +437,14 @@ fn a_disk_that_comes_back_counts_more_than_what_was_made_without_it() {
         world.restart();
         let shared = world.store().shared().clone();
         let away = shared.volume_of(&shared.get(container(1)).unwrap()).unwrap().clone();
-        shared.fail(&away, &away.error("it hangs"));
+        shared.fail(&away, &away.error("simulated hang"));
         world.close(1, 3).unwrap();
         world.delete(1, 2, 1, 7).unwrap();
         assert_eq!(world.report(1).unwrap().block_count, 0);
         world.restart();
         assert_eq!(world.read(block(1, 1), 1, 5000).unwrap(), data);
         world.settle();
-        assert_eq!(world.report(1).unwrap().block_count, 1, "what was deleted meanwhile is deleted");
+        assert_eq!(world.report(1).unwrap().block_count, 1, "deletes missed while offline must be applied");
         assert_eq!(folders(&world).len(), 1);
     }
 }

@@ -1,4 +1,4 @@
-//! Whole replicas: copied from one store to another, and removed, whatever crashes in between.
+//! Tests of listing, importing, merging into and removing whole replicas, including crashes in between.
 
 use bytes::Bytes;
 use ozone_common::ErrorCode;
@@ -8,7 +8,7 @@ use super::fixture::{World, answer, block, code, container, content, outcome};
 use crate::format::manifest::Damage;
 use crate::store::{BlockPage, Durability, NewReplica, OpenBlock, PutSmall, Read, ReplicaState, Standing, StoredBlock};
 
-/// A closed replica of container 1 with blocks of all kinds.
+/// Returns a fixture with a closed replica of container 1 that has blocks of all kinds.
 fn filled(seed: u64) -> World {
     let mut world = World::new(seed);
     for local in 1..=30 {
@@ -61,7 +61,7 @@ fn a_copy_block_by_block_has_the_digest_of_its_source() {
                 outcome(&told).unwrap();
             }
             deletes.extend(page.deleted);
-            assert!(copy.report(1).is_none(), "nobody is told before it is whole");
+            assert!(copy.report(1).is_none(), "an incomplete import must not be reported");
         }
         for range in deletes {
             copy.delete(1, range.first, range.count, 0).unwrap();
@@ -142,7 +142,7 @@ fn a_removed_replica_is_whole_or_gone_after_any_crash() {
             assert!(world.report(1).is_none() && world.segments().is_empty());
             world.restart();
             assert!(world.report(1).is_none() && world.rows().is_empty(), "{:?}", world.rows());
-            // Only a copy takes its place again; who writes to it has a token of before.
+            // Only an import may recreate the replica. A client that still writes to it has an outdated token.
             let put = |world: &mut World| world.put(block(1, 1), &content(block(1, 1), 10));
             assert_eq!(code(put(&mut world)), ErrorCode::ContainerNotOpen);
             assert_eq!(code(world.seal(block(1, 2), 2, None)), ErrorCode::ContainerNotOpen);
@@ -169,7 +169,7 @@ fn a_replica_that_is_written_to_goes_once_nothing_is_in_flight() {
     let deleted = world.delete_later(1, 9, 1, 7);
     world.settle();
     outcome(&told).unwrap();
-    assert_eq!(code(outcome(&deleted)), ErrorCode::Overloaded, "it is not gone yet, and may stay");
+    assert_eq!(code(outcome(&deleted)), ErrorCode::Overloaded, "the removal is not complete and may still fail");
     world.delete(1, 9, 1, 7).unwrap();
     let _ = outcome(&late);
     assert!(world.segments().is_empty() && world.report(1).is_none());
@@ -187,7 +187,8 @@ impl World {
     }
 }
 
-/// A delete may come before the first block, and names no members. Then the place, which is the shard that a replica has, comes with the first writer.
+/// A delete can arrive before the first block, and it names no members. The replica then learns its position among the
+/// members, which is its shard number, from the first writer.
 #[test]
 fn a_replica_that_a_delete_made_learns_its_place_from_writers() {
     let mut world = World::new(1);
@@ -205,17 +206,18 @@ fn a_replica_that_a_delete_made_learns_its_place_from_writers() {
     world.append(&mut writer, 0, data.clone()).unwrap();
     world.finish(writer, data.len()).unwrap();
     assert_eq!(world.report(1).unwrap().place, 2);
-    assert_eq!(world.store().shard(container(1)), 2, "where another is wanted, this one is not it");
+    assert_eq!(world.store().shard(container(1)), 2, "the position is the shard number");
     let read = |shard| Read { block: block(1, 1), epoch: 1, block_length: 5000, offset: 0, length: 5000, shard };
     assert!([0, 2].iter().all(|shard| world.store().read(read(*shard)).is_ok()));
     assert_eq!(code(world.store().read(read(3)).map(drop)), ErrorCode::BlockNotFound, "another shard");
     world.close(1, 1).unwrap();
     world.settle();
     world.crash();
-    assert_eq!(world.report(1).unwrap().place, 2, "it is written down with the close");
+    assert_eq!(world.report(1).unwrap().place, 2, "closing must persist the position");
 }
 
-/// A delete makes a replica where there is none, as when a disk was lost: nobody may take its emptiness for all that there was.
+/// A delete creates a replica if none exists, for example after a disk was lost. That empty replica must not suggest
+/// that the container had no blocks.
 #[test]
 fn a_replica_that_a_delete_made_does_not_tell_what_there_was() {
     let mut world = World::new(1);
@@ -225,7 +227,7 @@ fn a_replica_that_a_delete_made_does_not_tell_what_there_was() {
     assert!(world.store().list_blocks(container(2), 0, 10).unwrap().is_damaged);
 }
 
-/// What was on a disk that failed is gone for writers and readers.
+/// The replicas of a failed disk are unavailable to both writers and readers.
 #[test]
 fn a_container_of_a_failed_disk_is_not_begun_anew_by_late_writers() {
     let mut world = World::new(1);
@@ -245,10 +247,10 @@ fn a_container_of_a_failed_disk_is_not_begun_anew_by_late_writers() {
     };
     assert_eq!(lost(1), ErrorCode::VolumeFailed);
     assert_eq!(code(world.delete(1, 1, 1, 7)), ErrorCode::VolumeFailed, "the disk may come back");
-    assert_eq!(code(world.put(block(1, 3), &data)), ErrorCode::VolumeFailed, "no writer begins it anew");
+    assert_eq!(code(world.put(block(1, 3), &data)), ErrorCode::VolumeFailed, "a writer must not recreate the replica");
 }
 
-/// The first block of container 1, as a copy brings it.
+/// Writes the first block of container 1 as an import does.
 fn copy_block(world: &mut World) {
     let data = content(block(1, 1), 5000);
     let (told, done) = answer();
@@ -259,7 +261,8 @@ fn copy_block(world: &mut World) {
     outcome(&told).unwrap();
 }
 
-/// The SCM hears of a replica that made way for another, although there is one again by the time that it is told.
+/// The SCM must learn that the old replica was removed, even if its replacement is being imported by the time of the
+/// report.
 #[test]
 fn what_a_copy_replaces_is_told_to_be_gone() {
     let mut world = filled(1);
@@ -281,7 +284,7 @@ fn a_copy_that_a_crash_interrupts_is_gone() {
         .begin_import(container(1), 0, NewReplica { members: &[Bytes::from_static(&[2; 16])], media: None })
         .unwrap();
     copy_block(&mut world);
-    assert!(world.report(1).is_none(), "nobody is told before it is whole");
+    assert!(world.report(1).is_none(), "an incomplete import must not be reported");
     world.crash();
     world.settle();
     assert!(world.report(1).is_none());
@@ -291,7 +294,7 @@ fn a_copy_that_a_crash_interrupts_is_gone() {
 
 #[test]
 fn a_copy_that_lacks_blocks_is_never_taken_for_a_sound_one() {
-    // With a block that could be had, and with none.
+    // Test both with one recovered block and with none.
     for has_block in [true, false] {
         for settles in [false, true] {
             let mut world = World::new(1);
@@ -304,12 +307,15 @@ fn a_copy_that_lacks_blocks_is_never_taken_for_a_sound_one() {
             assert!(!is_sound(&world));
             if settles {
                 world.settle();
-                assert!(!is_sound(&world) && world.report(1).unwrap().digest.is_some(), "it is closed");
+                assert!(
+                    !is_sound(&world) && world.report(1).unwrap().digest.is_some(),
+                    "it must be closed and unhealthy"
+                );
             }
             world.crash();
             world.settle();
             assert!(!is_sound(&world));
-            assert_eq!(world.report(1).is_some(), settles, "what was closed stays");
+            assert_eq!(world.report(1).is_some(), settles, "only a closed import survives");
         }
     }
 }
@@ -369,7 +375,7 @@ fn restore(world: &mut World, local: u32, epoch: u32, data: &Bytes, finish: bool
 
 #[test]
 fn restored_blocks_supersede_discarded_attempts_and_older_epochs_also_after_recovery() {
-    // Block, epoch and length.
+    // Each entry has a local block ID, an epoch and a length.
     let wanted = [(1, 1, 3 << 20), (2, 2, 2 << 20), (3, 2, 900), (4, 1, 300_000), (5, 1, 3 << 20), (6, 2, 3 << 20)];
     let data = |local, length| content(block(1, local), length);
     let mut reference = World::new(1);
