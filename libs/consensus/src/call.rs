@@ -1,82 +1,83 @@
-//! What roles and a group say to each other.
+//! Types that a role exchanges with its Raft group.
 
 use ozone_common::id::ClientId;
 
 use crate::core::MemberId;
 
-/// Names a call for ever, so that it has effect once.
+/// Identifies a call uniquely, so that the call takes effect at most once even if it is retried.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Call {
-    /// One incarnation of the caller's process.
+    /// The ID of the calling process, which changes at every restart.
     pub client: ClientId,
-    /// The call's number in it.
+    /// The call's sequence number within that process.
     pub sequence: u64,
-    /// Answers to calls below may be forgotten.
+    /// The lowest sequence number that still awaits a response. The group may discard the responses to earlier calls.
     pub lowest_unanswered: u64,
 }
 
-/// A group as one of its members sees it.
+/// The membership and log state of a group, as one of its members sees them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GroupMembers {
-    /// The first member ever; who joins needs to know it.
+    /// The member that founded the group. A joining member needs this ID.
     pub founder: MemberId,
-    /// The latest term it knows.
+    /// The latest term that the responding member has seen.
     pub term: u64,
-    /// Whether the member that answers leads.
+    /// Whether the responding member is the leader.
     pub leads: bool,
-    /// Last entry of its log.
+    /// The index of the last entry in the responding member's log.
     pub last: u64,
-    /// Last entry that it applied,
+    /// The index of the last entry that the responding member has applied.
     pub applied: u64,
-    /// and the digest of all rows up to there.
+    /// The digest of all entries up to `applied`.
     pub digest: u64,
-    /// Version of the formats that rows may have,
+    /// The group's layout version, which limits the formats that rows may have.
     pub layout: u32,
-    /// and the latest that the answering member's build knows.
+    /// The latest layout version that the responding member's build supports.
     pub layout_known: u32,
-    /// Everyone, by id.
+    /// All members, sorted by ID.
     pub members: Vec<GroupMember>,
 }
 
-/// One of a group.
+/// One member of a group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GroupMember {
-    /// Which.
+    /// The member's ID.
     pub id: MemberId,
-    /// Whether it elects and commits, or only follows.
+    /// Whether the member is a voter rather than a learner.
     pub voter: bool,
-    /// Whether it leads.
+    /// Whether the member is the leader.
     pub leader: bool,
-    /// Where it is reached, as far as known.
+    /// The member's address, if known.
     pub address: Option<String>,
-    /// Up to here it has the log; known to the leader, and of the member that answers.
+    /// The member's match index. The leader knows it for all members, and a follower only for itself.
     pub matched: Option<u64>,
 }
 
-/// How a group's member stands.
+/// A summary of a member's Raft state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct GroupState {
-    /// The latest term it knows.
+    /// The latest term that this member has seen.
     pub term: u64,
-    /// Index of the last applied entry.
+    /// The index of the last applied entry.
     pub applied: u64,
-    /// Whether it leads and has applied everything of earlier terms, so that it executes.
+    /// Whether this member is the leader and can execute commands, which requires that it has applied all entries of
+    /// earlier terms.
     pub leader: bool,
-    /// Whether it knows who leads; perhaps itself.
+    /// Whether this member knows the current leader, which may be this member itself.
     pub led: bool,
-    /// Whether it votes. A new member does not until it has caught up.
+    /// Whether this member is a voter. A new member is a learner until it has caught up.
     pub voter: bool,
-    /// Voting members of the group.
+    /// The number of voters in the group.
     pub members: u32,
 }
 
 impl GroupState {
-    /// What keeps a member from being of use; nothing where it leads or follows a leader.
+    /// Returns why this member cannot serve requests, or `None` if it is the leader or a voter that follows one.
     pub fn obstacle(&self) -> Option<&'static str> {
         match self {
             Self { leader: true, .. } => None,
-            Self { voter: false, .. } => Some("this member does not belong to the group's voters yet"),
-            Self { led: false, .. } => Some("no member of the group leads, as far as this one knows"),
+            Self { voter: false, .. } => Some("this member is not a voter of the Raft group yet"),
+            Self { led: false, .. } => Some("this member knows of no leader of the Raft group"),
             _ => None,
         }
     }

@@ -1,80 +1,87 @@
-//! What a replicated role supplies: how its leader turns a command into row changes.
+//! The interface that a replicated role implements: how its leader turns a command into row changes.
 
 use bytes::Bytes;
 use ozone_common::Error;
 use ozone_kvstore::{Batch, Read};
 
-/// What the leader settled for a command before executing it. Part of the command's inputs; never read from a clock inside.
+/// The inputs that the leader fixes for a command before executing it. An executor uses them instead of reading a
+/// clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stamp {
-    /// The group's date in UTC milliseconds. It goes back only when a wrong time is corrected.
+    /// The group's time in UTC milliseconds. It moves back only when a wrong time is corrected.
     pub now_ms: u64,
     /// The leader's term.
     pub term: u64,
-    /// Number of this command: 1, 2, 3, … over the life of the group, without reuse; a source of ids and generations.
+    /// The command's sequence number, counted from 1 over the lifetime of the group. Numbers are never reused, so roles
+    /// derive IDs and generations from them.
     pub sequence: u64,
-    /// Formats that its rows may have: those of this version and before.
+    /// The group's layout version. The command may write rows in the formats of this version or earlier ones.
     pub layout: u32,
 }
 
-/// What a command does.
+/// The result of executing a command.
 #[derive(Debug)]
 pub struct Effects<H> {
-    /// Row changes, applied by every member in one batch. Empty for a refusal.
+    /// The row changes, which every member applies in one batch. Empty if the command was rejected.
     pub rows: Batch,
-    /// The answer: the encoded response, or the error. Kept with the rows, so that a repeat of the call gets the same one.
+    /// The encoded response or the error. It is stored with the rows, so that a retry of the call gets the same reply.
     pub reply: Result<Bytes, Error>,
-    /// Work that became possible (wake a loop). Delivered on the leader after apply; may be lost at any time.
+    /// Notifications that background work has become possible. The leader delivers them after applying the rows, but
+    /// they may be lost at any time.
     pub hints: Vec<H>,
 }
 
 impl<H> Effects<H> {
-    /// A refusal: no rows.
+    /// Returns the effects of a rejected command, which changes no rows.
     pub fn refuse(error: Error) -> Self {
         Self { rows: Batch::new(), reply: Err(error), hints: Vec::new() }
     }
-    /// Changes with an answer.
+    /// Returns the effects of a successful command.
     pub fn done(rows: Batch, reply: impl Into<Bytes>) -> Self {
         Self { rows, reply: Ok(reply.into()), hints: Vec::new() }
     }
-    /// The same with a hint.
+    /// Adds a hint to the effects.
     pub fn with_hint(mut self, hint: H) -> Self {
         self.hints.push(hint);
         self
     }
 }
 
-/// The pure part of a role.
+/// The deterministic state machine of a role.
 ///
-/// `execute` runs on the leader only, one command at a time, and must be deterministic and total: no clock, no randomness, no
-/// I/O besides `view`, no panic on any command; an invalid command is a refusal. `view` is the applied state with the effects of all
-/// commands executed before this one, applied or not.
+/// `execute` runs only on the leader, one command at a time. It must not read a clock, use randomness, perform I/O
+/// other than reading `view`, or panic. It must reject an invalid command instead. `view` contains the applied state
+/// plus the effects of all earlier commands, whether or not they are applied yet.
 pub trait Executor: Send + 'static {
-    /// A settled request.
+    /// A request that is prepared for execution.
     type Command: Send + 'static;
     /// See [`Effects::hints`].
     type Hint: Send + 'static;
 
-    /// Whether the role deletes data or releases locks by time, so that admins must be told of an unconfirmed time.
+    /// Whether the role deletes data or releases locks based on time. If so, admins are warned about an unconfirmed
+    /// time.
     const EXPIRES_DATA: bool = false;
 
-    /// Gives the time by which the next command may expire data; see [`crate::group::GroupTime::expiry_ms`].
+    /// Sets the time up to which the next command may expire data. See [`crate::group::GroupTime::expiry_ms`].
     fn set_expiry_time(&mut self, _expiry_ms: u64) {}
 
-    /// Whether the command may use the disk space that is kept back for the time when the disk is full: since it frees some, or what does rests on it.
+    /// Returns whether the command may use the disk space that is reserved for a full disk. That is allowed for
+    /// commands that free space, and for commands on which freeing space depends.
     fn frees(_command: &Self::Command) -> bool {
         false
     }
 
-    /// The lowest sequence number that the command may get. The numbers up to it are skipped and never issued.
+    /// Returns the lowest sequence number that the command may get. Any unused lower numbers are skipped and never
+    /// issued.
     fn sequence_floor(_command: &Self::Command) -> u64 {
         0
     }
 
-    /// Decides what `command` does.
+    /// Computes the effects of `command`.
     ///
     /// # Errors
-    /// Only where `view` cannot be read; the member then stops. A refusal is not an error but an answer.
+    /// Fails only if `view` cannot be read, which stops the member. A rejected command is reported in
+    /// [`Effects::reply`] instead.
     fn execute(
         &mut self,
         view: &dyn Read,

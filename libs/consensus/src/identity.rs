@@ -1,11 +1,12 @@
-//! Whose a member's folder is: role, cluster and member id in one small file, named as the role.
+//! The identity file, which records the role, cluster and member that own a data directory. The file is named after the
+//! role.
 //!
 //! ```text
 //! ozone-om 1
 //! cluster 6f0c…
 //! member 91ab…
-//! founder 0123456789abcdef      only where another member founded the group
-//! joining                       only until it votes
+//! founder 0123456789abcdef      only if another member founded the group
+//! joining                       only until the member is a voter
 //! ```
 
 use std::path::Path;
@@ -16,45 +17,46 @@ use ozone_common::{Error, Result};
 
 use crate::core::MemberId;
 
-/// The file with which `--init` permits a member with an empty folder to found the group.
+/// The marker file with which `--init` permits a member with an empty directory to found the group.
 const INIT: &str = "INIT";
 
-/// Who a member is.
+/// The persistent identity of a member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Identity {
-    /// Its id; never used again once its folder is lost.
+    /// The member's ID. It is never reused after the member's directory is lost.
     pub member: ClientId,
-    /// The first member of its group.
+    /// The member that founded the group.
     pub founder: MemberId,
-    /// It has yet to be taken in by the others.
+    /// Whether the member has yet to be promoted to a voter.
     pub joining: bool,
 }
 
 fn refuse(role: &str, folder: &Path) -> impl Fn(&dyn std::fmt::Display) -> Error {
-    move |why| Error::invalid(format!("{role} folder `{}`: {why}", folder.display()))
+    move |why| Error::invalid(format!("{role} data directory `{}`: {why}", folder.display()))
 }
 
-/// Reads the identity of a folder; `None` where it is absent or empty. `role`: such as `OM`.
+/// Reads the identity file of a directory. Returns `None` if the directory is missing or empty. `role` is a label such
+/// as `OM`.
 ///
 /// # Errors
-/// One line: the folder belongs to another cluster or role, or cannot be used.
+/// Fails with a one-line message if the directory belongs to another cluster or role, or cannot be read.
 pub fn load(env: &Env, folder: &Path, role: &str, cluster: ClusterId) -> Result<Option<Identity>> {
     let refuse = refuse(role, folder);
     let path = folder.join(role);
     if !env.disk.exists(&path) {
-        // What a crash left of the file itself is nobody's.
+        // A temporary identity file left by a crash does not count as content.
         let torn = path.with_extension("tmp").file_name().map(|name| name.to_string_lossy().into_owned());
         let others = |names: Vec<String>| names.into_iter().any(|name| !name.starts_with(INIT) && Some(name) != torn);
         if env.disk.exists(folder) && others(env.disk.list(folder).map_err(|e| refuse(&e))?) {
-            return Err(refuse(&format!("is not empty and not an {role}'s")));
+            return Err(refuse(&format!("is not empty and does not belong to an {role}")));
         }
         return Ok(None);
     }
     let bytes = env.disk.read(&path).map_err(|e| refuse(&e))?;
     let (found, identity) = parse(role, &bytes).ok_or_else(|| {
         refuse(&format!(
-            "its file `{role}` does not read; restore the file, or if the group has other members, move the folder \
-             away and start with --bootstrap"
+            "identity file `{role}` is corrupt; restore the file, or if the group has other members, move the \
+             directory away and start with --bootstrap"
         ))
     })?;
     if found != cluster {
@@ -63,10 +65,11 @@ pub fn load(env: &Env, folder: &Path, role: &str, cluster: ClusterId) -> Result<
     Ok(Some(identity))
 }
 
-/// The identity of a folder; one that is absent or empty becomes that of a new group's first member.
+/// Returns the identity of a directory. If the directory is missing or empty, first creates the identity of the founder
+/// of a new group.
 ///
 /// # Errors
-/// As [`load`] and [`save`].
+/// See [`load`] and [`save`].
 pub fn found(env: &Env, folder: &Path, role: &str, cluster: ClusterId) -> Result<Identity> {
     if let Some(identity) = load(env, folder, role, cluster)? {
         return Ok(identity);
@@ -77,21 +80,21 @@ pub fn found(env: &Env, folder: &Path, role: &str, cluster: ClusterId) -> Result
     Ok(identity)
 }
 
-/// Permits the member of an empty folder to found the group if no other member has one.
+/// Permits a member with an empty directory to found the group if no other member belongs to one.
 pub(crate) fn permit_founding(env: &Env, folder: &Path, role: &str) -> Result<()> {
     let written = env.disk.create_dir_all(folder).and_then(|()| env.disk.write_atomic(&folder.join(INIT), b""));
     written.map_err(|error| refuse(role, folder)(&error))
 }
 
-/// Returns whether [`permit_founding`] was called. This has no meaning once the folder has an identity.
+/// Returns whether [`permit_founding`] was called. The result is irrelevant once the directory has an identity.
 pub(crate) fn may_found(env: &Env, folder: &Path) -> bool {
     env.disk.exists(&folder.join(INIT))
 }
 
-/// Writes the identity of a folder, made where it is absent.
+/// Writes the identity file, creating the directory if necessary.
 ///
 /// # Errors
-/// The disk's.
+/// Fails if the directory or the file cannot be written.
 pub fn save(env: &Env, folder: &Path, role: &str, cluster: ClusterId, identity: &Identity) -> Result<()> {
     let refuse = refuse(role, folder);
     env.disk.create_dir_all(folder).map_err(|e| refuse(&e))?;
@@ -106,7 +109,7 @@ pub fn save(env: &Env, folder: &Path, role: &str, cluster: ClusterId, identity: 
     env.disk.write_atomic(&folder.join(role), text.as_bytes()).map_err(|e| refuse(&e))
 }
 
-/// Role and version of the file.
+/// Returns the first line of the file, which contains the role and the format version.
 fn head(role: &str) -> String {
     format!("ozone-{} 1\n", role.to_ascii_lowercase())
 }
@@ -152,9 +155,9 @@ mod tests {
             let error = load(&env, folder, role, ClusterId::from_bytes([2; 16])).unwrap_err();
             assert!(error.message.contains("belongs to cluster 01010101-"), "{error}");
             let error = load(&env, folder, other, cluster).unwrap_err();
-            assert!(error.message.contains(&format!("not an {other}'s")), "{error}");
+            assert!(error.message.contains(&format!("does not belong to an {other}")), "{error}");
             disk.corrupt(&folder.join(role), 3, 1);
-            assert!(load(&env, folder, role, cluster).unwrap_err().message.contains("does not read"));
+            assert!(load(&env, folder, role, cluster).unwrap_err().message.contains("is corrupt"));
         }
     }
 }

@@ -1,7 +1,7 @@
-//! The leader's view: applied rows plus the effects of commands that are executed but not applied yet.
+//! The leader's view of the state: the applied rows plus the effects of commands that are executed but not yet applied.
 //!
-//! The overlay belongs to one term and dies with leadership. Entries leave it when their batch is applied, by number, so that a
-//! later change of the same row stays.
+//! The overlay belongs to one term and is cleared when leadership is lost. When a batch is applied, its rows are
+//! removed by batch number, so that a later change to the same row stays in the overlay.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -9,16 +9,16 @@ use std::ops::Bound;
 use bytes::Bytes;
 use ozone_kvstore::{Batch, Direction, Op, Read, Result, Row, Rows, Table};
 
-/// Row changes not yet applied, newest per row, with the number of the batch that made them.
+/// The newest unapplied change of each row, with the number of the batch that made it.
 #[derive(Default)]
 pub struct Overlay {
     rows: BTreeMap<(Table, Bytes), (u64, Option<Bytes>)>,
-    /// Range deletes in order: rows of the store (not of the overlay) inside are hidden.
+    /// Range deletes, oldest first. They hide the store's rows in their range, but not the overlay's.
     ranges: Vec<(u64, Table, Bytes, Bytes)>,
 }
 
 impl Overlay {
-    /// Puts a batch over everything before it. `number` grows from batch to batch.
+    /// Adds a batch on top of all earlier ones. `number` must not decrease from one call to the next.
     pub fn add(&mut self, number: u64, batch: &Batch) {
         for op in &batch.ops {
             match op {
@@ -43,7 +43,7 @@ impl Overlay {
         }
     }
 
-    /// Forgets batches up to `number`, which the store has by now. `batch` is the one of that number.
+    /// Removes the batches up to `number`, which the store now contains. `batch` contains their operations.
     pub fn applied(&mut self, number: u64, batch: &Batch) {
         for op in &batch.ops {
             if let Op::Put { table, key, .. } | Op::Delete { table, key } = op {
@@ -60,13 +60,13 @@ impl Overlay {
         }
     }
 
-    /// Forgets everything.
+    /// Removes all changes.
     pub fn clear(&mut self) {
         self.rows.clear();
         self.ranges.clear();
     }
 
-    /// Whether everything is applied.
+    /// Returns whether all changes are applied.
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty() && self.ranges.is_empty()
     }
@@ -76,14 +76,14 @@ impl Overlay {
     }
 }
 
-/// The store with an overlay on top.
+/// A read-only view of the store with an overlay on top.
 pub struct View<'a> {
     store: &'a dyn Read,
     overlay: &'a Overlay,
 }
 
 impl<'a> View<'a> {
-    /// Puts `overlay` over `store`.
+    /// Creates a view of `overlay` on top of `store`.
     pub fn new(store: &'a dyn Read, overlay: &'a Overlay) -> Self {
         Self { store, overlay }
     }
@@ -91,7 +91,7 @@ impl<'a> View<'a> {
 
 impl Read for View<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
-        // The map is keyed by owned bytes; a copy of the key is cheaper than a second map per table.
+        // The map is keyed by owned bytes. Copying the key is cheaper than keeping a separate map per table.
         match self.overlay.rows.get(&(table, Bytes::copy_from_slice(key))) {
             Some((_, value)) => Ok(value.clone()),
             None if self.overlay.hidden(table, key) => Ok(None),
@@ -106,7 +106,7 @@ impl Read for View<'_> {
             Bound::Unbounded => unbounded,
         };
         let below = own(start, Bound::Included((table, Bytes::new())));
-        // The end of a table: walk on and stop at the next table's first row.
+        // Without an upper bound, the range runs past this table, so the iterators below filter by table.
         let above = own(end, Bound::Unbounded);
         if is_empty(start, end) {
             return Ok(Box::new(std::iter::empty()));
@@ -140,6 +140,7 @@ fn is_empty(start: Bound<&[u8]>, end: Bound<&[u8]>) -> bool {
 
 type OverRows<'a> = Box<dyn Iterator<Item = (&'a Bytes, &'a Option<Bytes>)> + Send + 'a>;
 
+/// Merges the store's rows with the overlay's in key order. The overlay wins if both have a key.
 struct Merge<'a> {
     store: std::iter::Peekable<Rows<'a>>,
     over: std::iter::Peekable<OverRows<'a>>,
@@ -188,7 +189,7 @@ mod tests {
     const A: Table = Table("a");
     const B: Table = Table("b");
 
-    /// Rows applied so far; reads are those of a plain map.
+    /// A reference store backed by a plain map.
     #[derive(Clone, Default)]
     struct Rowset(BTreeMap<(Table, Bytes), Bytes>);
 
@@ -258,7 +259,7 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(300))]
-        /// Whatever is executed and applied in whatever order, the view shows the same as if all had been applied at once.
+        /// For any interleaving of executing and applying, the view equals the state with all batches applied.
         #[test]
         fn the_view_equals_the_state_with_everything_applied(steps in proptest::collection::vec(step(), 1..25), low in key(), high in key()) {
             let (mut applied, mut whole) = (Rowset::default(), Rowset::default());

@@ -1,4 +1,4 @@
-//! Detects that a whole group was started on older state, or on none (docs/operations/rollback.md).
+//! Detects that a whole group was started on older or empty state. See docs/operations/rollback.md.
 //!
 //! Raft cannot detect this: if every member is restored from a backup, the members agree with each other. So other
 //! roles keep a [`Mark`], the position of a command that they saw this group execute, and present it later. The group
@@ -14,11 +14,12 @@ use prost::Message;
 
 use crate::executor::Stamp;
 
-/// Key of the last mark of the current run.
+/// The key of the row that stores the last mark of the current run.
 const HEAD: &[u8] = b"timeline";
-/// Key of the runs that have ended.
+/// The key of the row that stores the runs that have ended.
 const PAST: &[u8] = b"timeline_past";
-/// LIMIT: ended runs that are stored. A mark from before the oldest one is accepted without a comparison.
+/// LIMIT: the maximum number of ended runs that are stored. A mark from before the oldest one is accepted without a
+/// comparison.
 const RUNS_MAX: usize = 1024;
 
 /// The position of a command in a group's history. The default is the empty history, which every timeline contains.
@@ -39,12 +40,12 @@ pub struct Mark {
 }
 
 impl Mark {
-    /// Returns the later of two marks; `self` if neither is later.
+    /// Returns the later of two marks, or `self` if neither is later.
     pub fn later(self, other: Self) -> Self {
         if (other.recovery, other.sequence) > (self.recovery, self.sequence) { other } else { self }
     }
 
-    /// Reads the mark stored under `key`; the default if there is none.
+    /// Reads the mark stored under `key`. Returns the default mark if there is none.
     ///
     /// # Errors
     /// If the row cannot be read or decoded.
@@ -117,7 +118,7 @@ impl Timeline {
     /// # Errors
     /// If a row cannot be read or decoded.
     pub fn contains(self, view: &dyn Read, mark: Mark) -> Result<bool> {
-        // ORDER: the head first. If a run ends between the two reads, the second one finds it.
+        // ORDER: read the head first. If a run ends between the two reads, the second read finds it.
         let head = self.head(view)?;
         if mark.sequence == 0 || mark.recovery != head.recovery {
             return Ok(mark.recovery <= head.recovery);

@@ -1,4 +1,4 @@
-//! How members of a group reach each other.
+//! The interface through which the members of a group communicate.
 
 use std::path::Path;
 
@@ -6,17 +6,19 @@ use ozone_common::{Error, ErrorCode};
 
 use crate::core::{Envelope, MemberId};
 
-/// Carries messages out; what comes in goes to [`crate::group::Group::deliver`]. Messages may be lost, delayed, repeated and
-/// reordered; they must not be changed, and the receiver must know the sender.
+/// Sends messages to other members. Incoming messages go to [`crate::group::Group::deliver`].
+///
+/// A transport may lose, delay, duplicate and reorder messages. It must not alter them, and it must authenticate the
+/// sender.
 pub trait Transport: Send + Sync + 'static {
-    /// Sends without waiting; drops the message where it cannot be sent now.
+    /// Sends a message without blocking. Drops the message if it cannot be sent now.
     fn send(&self, envelope: Envelope);
-    /// Where clients reach a member.
+    /// Returns the address at which clients reach a member.
     fn address(&self, member: MemberId) -> Option<String>;
-    /// The latest layout that a member's build knows, as far as it said so.
+    /// Returns the latest layout version that a member's build supports, if the member has reported it.
     fn layout(&self, member: MemberId) -> Option<u32>;
-    /// Copies the latest snapshot of `from` into `folder`, durably, and says how it went; does not wait for it. What is in the folder came from that member
-    /// by an earlier attempt.
+    /// Starts copying the latest snapshot of member `from` into `dir`, and calls `on_done` when the copy is durable or
+    /// has failed. Any files already in `dir` came from the same member in an earlier attempt.
     fn fetch(&self, from: MemberId, folder: &Path, done: Fetched);
     /// Returns whether the other members' reports are delivered, so that a member can wait for them at its start.
     fn delivers_reports(&self) -> bool {
@@ -24,16 +26,16 @@ pub trait Transport: Send + Sync + 'static {
     }
 }
 
-/// Takes what came of fetching a snapshot. To be called on a thread that may block.
+/// Receives the result of a snapshot fetch. Must be called on a thread that may block.
 pub type Fetched = Box<dyn FnOnce(Result<(), Error>) + Send>;
 
-/// For a group of one.
+/// The transport of a single-member group. It cannot reach any other member.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Alone;
 
 impl Transport for Alone {
     fn send(&self, envelope: Envelope) {
-        tracing::warn!(to = %envelope.to, "a message to another member has no way there");
+        tracing::warn!(to = %envelope.to, "dropped a Raft message: this member has no network transport");
     }
     fn address(&self, _member: MemberId) -> Option<String> {
         None
@@ -42,6 +44,9 @@ impl Transport for Alone {
         None
     }
     fn fetch(&self, from: MemberId, _folder: &Path, done: Fetched) {
-        done(Err(Error::new(ErrorCode::Unavailable, format!("member {from} has no way here"))));
+        done(Err(Error::new(
+            ErrorCode::Unavailable,
+            format!("cannot fetch a snapshot from member {from}: no network transport"),
+        )));
     }
 }

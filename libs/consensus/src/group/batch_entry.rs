@@ -1,7 +1,8 @@
-//! The body of a data entry: the row changes of a batch of commands with their fence. docs/internals/formats/raft-log.md.
+//! The body of a data entry: the row changes of a batch of commands, and their fence. The format is described in
+//! docs/internals/formats/raft-log.md.
 //!
-//! Tables go by name, once per entry, so that an entry reads the same in every version; numbers are varints. The digest chains over
-//! these bytes: equal digests at equal places mean equal rows from there back to the beginning.
+//! An entry lists its tables once, by name, so that every version decodes it the same way. Numbers are varints. The
+//! digest is chained over the encoded entries, so equal digests at the same index imply identical histories.
 
 use bytes::{Buf, BufMut, Bytes};
 use crc_fast::{CrcAlgorithm, Digest};
@@ -14,19 +15,19 @@ const VERSION: u8 = 1;
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
 const DELETE_RANGE: u8 = 3;
-/// LIMIT: tables of one entry; a role has about twenty.
+/// LIMIT: the maximum number of tables in one entry. A role has about twenty.
 const TABLES_MAX: u64 = 256;
 
-/// Under which conditions the rows count, and what they settle besides.
+/// The conditions under which an entry's rows are valid, and the counters that the entry advances.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Fence {
-    /// The term in which the commands were executed: in an entry of another they are void.
+    /// The term in which the commands were executed. The entry is void if it has a different term.
     pub term: Term,
-    /// Number of the first command: void unless it follows the last applied one.
+    /// The sequence number of the first command. The entry is void unless this follows the last applied number.
     pub first_sequence: u64,
     /// How many sequence numbers the commands take: one each, and any that they skip.
     pub commands: u64,
-    /// UTC milliseconds of the last command's stamp.
+    /// The time of the last command's stamp, in UTC milliseconds.
     pub now_ms: u64,
     /// The leader's digest before this entry.
     pub digest: u64,
@@ -74,33 +75,33 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Decodes a batch; keys and values share the bytes given. `tables` are those of the store.
+/// Decodes a batch without copying its keys and values. `tables` are the store's tables.
 ///
 /// # Errors
-/// What does not read, or which table this build does not know.
+/// Returns a description of the malformed field, or the name of a table that this build does not know.
 pub(crate) fn decode(bytes: &Bytes, tables: &[(Table, TableOptions)]) -> Result<(Fence, Batch), String> {
     let mut rest = bytes.clone();
-    let version = rest.try_get_u8().map_err(|_| "it is empty".to_owned())?;
+    let version = rest.try_get_u8().map_err(|_| "the entry is empty".to_owned())?;
     if version != VERSION {
-        return Err(format!("it has version {version}; this build reads version {VERSION}"));
+        return Err(format!("unsupported entry version {version}; this build supports version {VERSION}"));
     }
     let fence = Fence {
         term: Term(number(&mut rest)?),
         first_sequence: number(&mut rest)?,
         commands: number(&mut rest)?,
         now_ms: number(&mut rest)?,
-        digest: rest.try_get_u64().map_err(|_| "it ends in its fence".to_owned())?,
+        digest: rest.try_get_u64().map_err(|_| "the entry is truncated in its fence".to_owned())?,
     };
     let count = number(&mut rest)?;
     if count > TABLES_MAX {
-        return Err(format!("it names {count} tables; at most {TABLES_MAX} are possible"));
+        return Err(format!("the entry lists {count} tables, which exceeds the maximum of {TABLES_MAX}"));
     }
     let mut named = Vec::with_capacity(count as usize);
     for _ in 0..count {
         let name = take(&mut rest)?;
         let known = tables.iter().map(|(table, _)| table).find(|table| table.0.as_bytes() == name);
         named.push(*known.ok_or_else(|| {
-            format!("it changes table `{}`, which this build does not know", String::from_utf8_lossy(&name))
+            format!("the entry changes table `{}`, which is unknown to this build", String::from_utf8_lossy(&name))
         })?);
     }
     let mut batch = Batch::new();
@@ -108,31 +109,31 @@ pub(crate) fn decode(bytes: &Bytes, tables: &[(Table, TableOptions)]) -> Result<
         let kind = rest.get_u8();
         let table = number(&mut rest)?;
         let table = usize::try_from(table).ok().and_then(|table| named.get(table));
-        let table = *table.ok_or_else(|| "a change names a table that the entry does not list".to_owned())?;
+        let table = *table.ok_or_else(|| "an operation refers to a table that the entry does not list".to_owned())?;
         let key = take(&mut rest)?;
         batch.ops.push(match kind {
             PUT => Op::Put { table, key, value: take(&mut rest)? },
             DELETE => Op::Delete { table, key },
             DELETE_RANGE => Op::DeleteRange { table, start: key, end: take(&mut rest)? },
-            other => return Err(format!("a change has kind {other}; 1 to 3 are known")),
+            other => return Err(format!("unknown operation kind {other}; expected 1 to 3")),
         });
     }
     Ok((fence, batch))
 }
 
 fn number(rest: &mut Bytes) -> Result<u64, String> {
-    decode_varint(rest).map_err(|_| "it ends in a number".to_owned())
+    decode_varint(rest).map_err(|_| "the entry contains a truncated or invalid varint".to_owned())
 }
 
 fn take(rest: &mut Bytes) -> Result<Bytes, String> {
     let length = number(rest)?;
     match usize::try_from(length) {
         Ok(length) if length <= rest.len() => Ok(rest.split_to(length)),
-        _ => Err(format!("it ends before the {length} bytes of a key or value")),
+        _ => Err(format!("the entry is truncated in a key or value of {length} bytes")),
     }
 }
 
-/// The digest after an entry with these bytes.
+/// Returns the digest that results from appending an entry with these bytes.
 pub(crate) fn digest_after(digest: u64, bytes: &[u8]) -> u64 {
     let mut chain = Digest::new(CrcAlgorithm::Crc64Nvme);
     chain.update(&digest.to_be_bytes());
@@ -179,7 +180,8 @@ mod tests {
             let fence = Fence { term: Term(1), first_sequence: 1, commands: 1, now_ms: 1, digest: 1 };
             let whole = encode(&fence, &Batch { ops: ops.clone() });
             let cut = whole.slice(..cut.index(whole.len()));
-            // A cut between two changes reads as fewer: the record's checksum guards that.
+            // An entry truncated between two operations decodes as a shorter batch. The log record's checksum detects
+            // that case.
             if let Ok((_, batch)) = decode(&cut, &TABLES) {
                 prop_assert!(batch.ops.len() < ops.len() && batch.ops[..] == ops[..batch.ops.len()]);
             }

@@ -1,8 +1,10 @@
-//! Many rows put into a group of one while it does not run, beside the log: for filling a test cluster, where a hundred million calls would take hours.
+//! Bulk-loads rows into a stopped single-member group, bypassing the log. This fills a test cluster for which a hundred
+//! million calls would take hours.
 //!
-//! To the group it is one entry that nobody has seen: the log begins after it, as after a snapshot that was fetched, and by the same steps. So a crash leaves
-//! the state before or the state after; a member that joins later gets a snapshot with the rows; and the digest, into which theirs goes, stays the
-//! measure of equal states.
+//! The group treats the load as one entry that is already compacted: the result is installed like a fetched snapshot,
+//! and the log restarts after it. A crash therefore leaves either the old or the new state, and a member that joins
+//! later receives the rows in a snapshot. The digest of the loaded rows is chained into the group's digest, so equal
+//! digests still imply equal states.
 
 use std::path::Path;
 
@@ -20,22 +22,23 @@ use crate::core::{EntryId, Index, Term};
 use crate::executor::Stamp;
 use crate::log_store::{Identity, LogStore};
 
-/// What was put into the store.
+/// The result of a bulk load.
 #[derive(Debug)]
 pub struct Loaded {
-    /// Numbers of commands used up, from the stamp's on.
+    /// How many sequence numbers the load used, starting with the stamp's.
     pub commands: u64,
-    /// A digest of all rows.
+    /// A digest of all loaded rows.
     pub digest: u64,
-    /// Rows that were changed besides; they are written with the group's position.
+    /// Additional row changes, which are written atomically with the group's position.
     pub rows: Batch,
 }
 
-/// Lets `load` at a copy of the group's store and puts that in the store's place. `load` is told the first command's stamp and a folder on the same file
-/// system for files of its own.
+/// Runs `load` on a copy of the group's store, then replaces the store with that copy. `load` receives the first
+/// command's stamp and a directory on the same file system for its temporary files.
 ///
 /// # Errors
-/// A group that runs, has other members, or was not closed in order; what `load` refuses; the disk's. Nothing was changed then.
+/// Fails without changing anything if the group is running, has other members or was not shut down cleanly, if `load`
+/// fails, or if the disk fails.
 pub fn load(
     config: &GroupConfig,
     env: &Env,
@@ -52,10 +55,17 @@ pub fn load(
     let store = open(&folders.store()?)?;
     let position = Position::read(&store).map_err(StopReason::from)?;
     let position = position.filter(|position| position.last == log.last()).ok_or_else(|| {
-        Error::invalid(format!("the {} in `{}` was not stopped in order", config.name, config.folder.display()))
+        Error::invalid(format!(
+            "cannot bulk-load: the {} in `{}` was not shut down cleanly",
+            config.name,
+            config.folder.display()
+        ))
     })?;
     if !position.members.is_sole_voter(config.member) || !position.members.learners().is_empty() {
-        return Err(Error::invalid(format!("the {} group has other members, who would not get the rows", config.name)));
+        return Err(Error::invalid(format!(
+            "cannot bulk-load: the {} group has other members, which would not receive the rows",
+            config.name
+        )));
     }
     let mut refused = None;
     let derived = folders.derive(&store, |folder| {
@@ -80,14 +90,14 @@ pub fn load(
     });
     let after = derived.map_err(|reason| refused.take().unwrap_or_else(|| reason.into()))?;
     drop(store);
-    // ORDER: as for a snapshot that was fetched: from here on a start begins with the new state.
+    // ORDER: the same as for a fetched snapshot. Once the log is reset, a restart uses the new state.
     log.reset(after.last).map_err(StopReason::from)?;
     folders.finish_install(after.last)?;
     folders.restore(&after)?;
     Ok(folders.remove_older_stores()?)
 }
 
-/// How far a store is after a load: one entry further.
+/// Returns the store's position after a load, which counts as one entry.
 fn after(position: &Position, term: Term, loaded: &Loaded) -> Position {
     let numbers = [position.sequence + 1, loaded.commands, loaded.digest];
     let entry: Bytes = numbers.map(u64::to_be_bytes).concat().into();

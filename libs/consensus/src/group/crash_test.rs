@@ -1,8 +1,11 @@
-//! A group whose power fails anywhere: between any two of append, sync, store write, store flush, snapshot and cut.
+//! Crash tests that cut the power between any two of: append, sync, store write, store flush, snapshot and log
+//! compaction.
 //!
-//! Every call adds a bit of its own to a counter, so the counter tells which calls had effect, and that none had it twice: a second addition
-//! would carry. What must hold after every start: all answered calls are in, nothing is in that was not called, no number was given to
-//! two commands, and a repeated call gets the answer it got before.
+//! Each call adds its own bit to a counter. The counter therefore shows which calls took effect, and a call that took
+//! effect twice would carry into the next bit. After every restart, the tests check that:
+//! - every acknowledged call took effect, and nothing else did unless it was called;
+//! - no two commands have the same sequence number;
+//! - a retried call gets its original reply.
 
 use std::collections::BTreeMap;
 
@@ -15,18 +18,18 @@ use super::member::Member;
 use super::test_support::*;
 use crate::call::Call;
 
-/// Bits of one counter in use: the next addition must not carry out of it.
+/// The number of bits used per counter. The spare bits keep a carry from overflowing the counter.
 const BITS: u64 = 60;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// So many new calls, and so many repeats, in one turn.
+    /// Runs one iteration with `fresh` new calls and `retries` retried ones.
     Turn { fresh: usize, repeats: usize, fill: usize },
-    /// The store decides to make durable what it has.
+    /// Flushes the store.
     Flush,
-    /// After so many more writes or syncs the disk fails.
+    /// Makes the disk fail after `after` more writes or syncs.
     Fail { writes: bool, after: u64 },
-    /// Power fails now. The store may be lost altogether.
+    /// Cuts the power, and optionally deletes the whole store.
     Crash { lose_store: bool },
 }
 
@@ -39,11 +42,11 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A caller, and what it knows.
+/// A client and the state of its calls.
 struct Caller {
     client: ClientId,
     next: u64,
-    /// Bit by sequence.
+    /// The bit that each call adds, by call sequence number.
     calls: BTreeMap<u64, u64>,
     unanswered: Vec<u64>,
     answers: BTreeMap<u64, Bytes>,
@@ -54,7 +57,7 @@ struct Run {
     rng: SeededRng,
     member: Option<Member<Counters>>,
     caller: Caller,
-    /// Numbers of answered commands.
+    /// The call that received each command sequence number.
     numbers: BTreeMap<u64, u64>,
     counters: u8,
     crashes: usize,
@@ -83,7 +86,7 @@ impl Run {
         run
     }
 
-    /// Starts the member, perhaps after starts that power interrupts.
+    /// Starts the member, possibly after several starts that a power failure interrupts.
     fn start(&mut self) {
         self.member = None;
         for attempt in 0.. {
@@ -99,7 +102,7 @@ impl Run {
                     self.member = Some(member);
                     break;
                 }
-                Err(error) if attempt >= 3 => panic!("does not start on a disk without faults: {error}"),
+                Err(error) if attempt >= 3 => panic!("failed to start on a disk without faults: {error}"),
                 Err(_) => self.world.crash(&self.rng),
             }
         }
@@ -119,17 +122,17 @@ impl Run {
     }
 
     fn check(&self) {
-        let store = self.member.as_ref().expect("it runs").store().clone();
+        let store = self.member.as_ref().expect("the member is running").store().clone();
         let found = all(&*store);
         for (sequence, bit) in &self.caller.calls {
             let (counter, mask) = ((bit / BITS) as u8, 1 << (bit % BITS));
             let has = found.get(&counter).copied().unwrap_or(0) & mask != 0;
-            assert!(has || !self.caller.answers.contains_key(sequence), "call {sequence} was answered and is gone");
+            assert!(has || !self.caller.answers.contains_key(sequence), "call {sequence} was acknowledged but is lost");
         }
         for (counter, value) in found {
             let called = self.caller.calls.values().filter(|bit| *bit / BITS == u64::from(counter));
             let called = called.fold(0u64, |sum, bit| sum | 1 << (bit % BITS));
-            assert_eq!(value & !called, 0, "counter {counter} has what nobody called for");
+            assert_eq!(value & !called, 0, "counter {counter} contains a bit that no call added");
         }
     }
 
@@ -143,7 +146,7 @@ impl Run {
     fn turn(&mut self, fresh: usize, repeats: usize, fill: usize) {
         let mut sequences = Vec::new();
         for _ in 0..repeats {
-            // Whoever repeats a call does not know its answer, or asks again before it says so.
+            // A client retries only calls whose reply it has not yet confirmed through `lowest_unanswered`.
             let known: Vec<u64> = self.caller.unanswered.clone();
             if let Some(sequence) = known.get(self.rng.below(known.len().max(1) as u64) as usize) {
                 sequences.push(*sequence);
@@ -159,8 +162,8 @@ impl Run {
             sequences.push(sequence);
         }
         let commands = sequences.iter().map(|sequence| self.call(*sequence, fill)).collect();
-        let member = self.member.as_mut().expect("it runs");
-        // A snapshot takes as long as some turns.
+        let member = self.member.as_mut().expect("the member is running");
+        // Delay the snapshot's completion by some iterations, as a background thread would.
         let inbox = member.inbox().clone();
         let late = if self.rng.below(4) == 0 { None } else { inbox.take(false, None).snapshot };
         let (result, mut answers) = turn(member, commands);
@@ -173,11 +176,11 @@ impl Run {
         }
         for (sequence, reply) in answered_now {
             let first = self.caller.answers.entry(sequence).or_insert_with(|| reply.clone());
-            assert_eq!(*first, reply, "call {sequence} was answered twice, and differently");
+            assert_eq!(*first, reply, "call {sequence} got two different replies");
             let number = u64::from_be_bytes(reply[8..].try_into().unwrap());
             let owner = self.numbers.entry(number).or_insert(sequence);
-            assert_eq!(*owner, sequence, "number {number} was given to two calls");
-            // Now and then the answer is lost on its way, and the call is repeated later.
+            assert_eq!(*owner, sequence, "sequence number {number} was given to two calls");
+            // Sometimes the reply is lost in transit, so the call is retried later.
             if self.rng.below(4) != 0 {
                 self.caller.unanswered.retain(|unanswered| *unanswered != sequence);
             }
@@ -192,13 +195,13 @@ impl Run {
         for step in steps {
             match step {
                 Step::Turn { fresh, repeats, fill } => self.turn(*fresh, *repeats, *fill),
-                Step::Flush => self.member.as_ref().expect("it runs").store().flush().unwrap(),
+                Step::Flush => self.member.as_ref().expect("the member is running").store().flush().unwrap(),
                 Step::Fail { writes: true, after } => self.world.disk.faults.fail_writes_after(*after),
                 Step::Fail { writes: false, after } => self.world.disk.faults.fail_syncs_after(*after),
                 Step::Crash { lose_store } => self.crash(*lose_store),
             }
         }
-        // In the end every call gets its answer.
+        // Without faults, every call must eventually get a reply.
         self.world.disk.faults.clear();
         for _ in 0..200 {
             if self.caller.unanswered.is_empty() {
@@ -206,11 +209,13 @@ impl Run {
             }
             self.turn(0, 3, 0);
         }
-        assert!(self.caller.unanswered.is_empty(), "every call is answered on a disk without faults");
+        assert!(self.caller.unanswered.is_empty(), "every call gets a reply on a disk without faults");
         self.crash(false);
-        let found: u32 =
-            all(&**self.member.as_ref().expect("it runs").store()).values().map(|sum| sum.count_ones()).sum();
-        assert_eq!(found as usize, self.caller.calls.len(), "every call is in once");
+        let found: u32 = all(&**self.member.as_ref().expect("the member is running").store())
+            .values()
+            .map(|sum| sum.count_ones())
+            .sum();
+        assert_eq!(found as usize, self.caller.calls.len(), "every call took effect exactly once");
     }
 }
 
@@ -223,7 +228,8 @@ proptest! {
     }
 }
 
-/// One history that appends, syncs, flushes, takes snapshots and cuts, stopped after each write and after each sync.
+/// Runs one history that appends, syncs, flushes, takes snapshots and compacts the log, with a crash after each write
+/// and each sync in turn.
 #[test]
 fn stopped_between_any_two_durable_effects() {
     let turn = |fill| Step::Turn { fresh: 2, repeats: 1, fill };
@@ -241,12 +247,12 @@ fn stopped_between_any_two_durable_effects() {
             run.run(&steps);
             let snapshots = run.world.disk.list(&run.world.config().folder.join("snapshots")).unwrap();
             assert!(snapshots.iter().any(|name| name != "new"), "the history is long enough for snapshots");
-            // The last crash is at the end of every history; without another the fault lay behind it.
+            // Every run ends with one crash. If that was the only one, the fault was set beyond the end of the history.
             if run.crashes == 1 {
                 break;
             }
             stops += 1;
         }
-        assert!(stops > 60, "only {stops} places to stop at");
+        assert!(stops > 60, "only {stops} crash points were tested");
     }
 }

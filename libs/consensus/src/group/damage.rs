@@ -1,10 +1,11 @@
-//! What becomes of a member whose files are not what it wrote, while a quorum of the others has everything: its files are set aside, and it joins anew.
+//! Handles a member whose files are corrupt while a quorum of the other members is intact. The member moves its files
+//! aside and rejoins the group under a new ID.
 //!
 //! ```text
-//!  DAMAGED     what was found: the next start does not go on with these files
-//!  damaged/    log, store and snapshots of before, until the new member votes
+//!  DAMAGED     marker that describes the corruption; the next start does not use these files
+//!  damaged/    the old log, store and snapshots, kept until the new member is a voter
 //! ```
-//! Every step can be repeated, so a crash between any two is followed by doing them again.
+//! Every step is idempotent, so the steps are simply repeated after a crash.
 
 use std::io;
 use std::path::Path;
@@ -16,12 +17,12 @@ use super::snapshots::BEGUN;
 const NOTE: &str = "DAMAGED";
 const ASIDE: &str = "damaged";
 
-/// Notes that the member's files are damaged.
+/// Writes the marker that records that the member's files are corrupt.
 pub(crate) fn note(disk: &dyn Disk, folder: &Path, what: &str) -> io::Result<()> {
     disk.write_atomic(&folder.join(NOTE), what.as_bytes())
 }
 
-/// What was noted.
+/// Returns the description in the marker, or `None` if there is no marker.
 pub(crate) fn noted(disk: &dyn Disk, folder: &Path) -> io::Result<Option<String>> {
     let path = folder.join(NOTE);
     match disk.exists(&path) {
@@ -30,13 +31,14 @@ pub(crate) fn noted(disk: &dyn Disk, folder: &Path) -> io::Result<Option<String>
     }
 }
 
-/// Takes the note away: the folder is a new member's, or there is nobody to start anew from.
+/// Removes the marker, either because the directory now belongs to a new member or because there is no other member to
+/// recover from.
 pub(crate) fn forget_note(disk: &dyn Disk, folder: &Path) -> io::Result<()> {
     disk.remove_file(&folder.join(NOTE))?;
     disk.sync_dir(folder)
 }
 
-/// Sets the group's files aside. `WouldBlock` where a process uses them.
+/// Moves the group's files to the quarantine directory. Fails with `WouldBlock` if a process is using them.
 pub(crate) fn set_aside(disk: &dyn Disk, folder: &Path) -> io::Result<()> {
     let _lock = disk.lock(folder)?;
     let aside = folder.join(ASIDE);
@@ -49,7 +51,7 @@ pub(crate) fn set_aside(disk: &dyn Disk, folder: &Path) -> io::Result<()> {
         }
         disk.rename(&folder.join(&name), &to)?;
     }
-    // ORDER: last, or a start after a crash would not know that something was there.
+    // ORDER: remove `BEGUN` last. Otherwise, a start after a crash would not know that the member once had a log.
     if disk.exists(&folder.join(BEGUN)) {
         disk.remove_file(&folder.join(BEGUN))?;
     }
@@ -57,7 +59,7 @@ pub(crate) fn set_aside(disk: &dyn Disk, folder: &Path) -> io::Result<()> {
     disk.sync_dir(folder)
 }
 
-/// Removes what was set aside, where there is something.
+/// Deletes the quarantined files, if there are any.
 pub(crate) fn forget(disk: &dyn Disk, folder: &Path) -> io::Result<()> {
     let aside = folder.join(ASIDE);
     if disk.exists(&aside) { disk.remove_dir_all(&aside) } else { Ok(()) }

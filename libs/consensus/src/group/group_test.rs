@@ -1,4 +1,4 @@
-//! What a group promises, case by case.
+//! Tests of a group's guarantees.
 
 use ozone_common::id::ClientId;
 
@@ -15,11 +15,11 @@ fn call(client: ClientId, sequence: u64, lowest_unanswered: u64) -> Option<Call>
     Some(Call { client, sequence, lowest_unanswered })
 }
 
-/// Runs commands in one turn and gives their answers, which must all be there.
+/// Runs the commands in one iteration and returns their replies. Panics if a reply is missing.
 fn run(member: &mut member::Member<Counters>, commands: Vec<(Option<Call>, Command)>) -> Vec<Result<Bytes, Error>> {
     let (result, mut answers) = turn(member, commands);
     result.unwrap();
-    answers.iter_mut().map(|answer| answered(answer).expect("answered in its turn")).collect()
+    answers.iter_mut().map(|answer| answered(answer).expect("the reply is sent in the same iteration")).collect()
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn refusals_leave_nothing_and_numbers_go_on_without_gaps() {
     assert_eq!(refused[0].as_ref().unwrap_err().code, ErrorCode::PreconditionFailed);
     assert_eq!(world.position().unwrap(), before);
     assert_eq!(run(&mut member, vec![(call(client, 2, 1), add(1, 1))]), [Ok(reply(1, 1))]);
-    // The refused call had no effect, so its repeat is executed.
+    // The rejected call had no effect, so its retry is executed.
     let again = run(&mut member, vec![(call(client, 1, 1), Command::Expect { name: 1, value: 1 })]);
     assert_eq!(again, [Ok(reply(1, 0))]);
 }
@@ -62,14 +62,14 @@ fn a_new_layout_comes_into_force_when_told_and_keeps_older_builds_out() {
         member.inbox().admin(Admin::Finalize(answer)).unwrap();
         let arrived = member.inbox().take(false, None);
         member.turn(arrived).unwrap();
-        answered.try_recv().expect("answered in its turn").unwrap();
+        answered.try_recv().expect("the reply is sent in the same iteration").unwrap();
     };
     let mut world = World::new(Limits::default());
     let mut member = world.open().unwrap();
     run(&mut member, vec![(None, add(1, 1))]);
     finalize(&mut member);
     drop(member);
-    // A newer build runs the old layout until told, across restarts.
+    // A newer build keeps the old layout across restarts until the upgrade is finalized.
     world.layout = 3;
     for _ in 0..2 {
         let member = world.open().unwrap();
@@ -78,9 +78,9 @@ fn a_new_layout_comes_into_force_when_told_and_keeps_older_builds_out() {
     finalize(&mut world.open().unwrap());
     assert_eq!(world.open().unwrap().describe().layout, 3);
     world.layout = 2;
-    let refusal = world.open().err().expect("it is refused").to_string();
-    assert!(refusal.contains("layout 3") && refusal.contains("up to 2"), "{refusal}");
-    // A new group has nothing old to keep.
+    let refusal = world.open().err().expect("an older build cannot open the group").to_string();
+    assert!(refusal.contains("layout version 3") && refusal.contains("up to 2"), "{refusal}");
+    // A new group has no old rows, so it starts with the latest layout.
     let mut world = World::new(Limits::default());
     world.layout = 2;
     assert_eq!(world.open().unwrap().describe().layout, 2);
@@ -101,10 +101,10 @@ fn a_repeated_call_gets_the_first_answer_also_after_a_crash() {
     let mut member = world.open().unwrap();
     assert_eq!(run(&mut member, repeat), answers);
     assert_eq!(all(&**member.store()), [(1, 11)].into());
-    // What was answered is forgotten; it is not executed again.
+    // Once the client has confirmed a reply, the reply is discarded, but the call is still not executed again.
     run(&mut member, vec![(call(client, 4, 4), add(1, 1))]);
     let late = run(&mut member, vec![(call(client, 2, 4), add(1, 5))]);
-    assert!(late[0].as_ref().unwrap_err().message.contains("was answered before"), "{late:?}");
+    assert!(late[0].as_ref().unwrap_err().message.contains("has already completed"), "{late:?}");
 }
 
 #[test]
@@ -133,13 +133,13 @@ fn sessions_take_as_many_rows_as_calls_in_flight_and_end_when_others_need_the_ro
     for _ in 0..small().sessions_max - 1 {
         run(&mut member, vec![(call(world.client(), 1, 1), add(1, 1))]);
     }
-    // No room, and nobody was silent for long.
+    // The session table is full, and no session has been idle long enough to be evicted.
     let refused = run(&mut member, vec![(call(world.client(), 1, 1), add(1, 1))]);
     assert_eq!(refused[0].as_ref().unwrap_err().code, ErrorCode::Overloaded);
     world.clock.advance(60_000);
     let before = all(&**member.store());
     run(&mut member, vec![(call(world.client(), 1, 1), add(2, 1))]);
-    // The oldest went; its calls are refused, whether they were executed or not, and after a restart as well.
+    // The oldest session was evicted. Its calls are rejected whether or not they were executed, even after a restart.
     for _ in 0..2 {
         for sequence in [49, 50] {
             let expired = run(&mut member, vec![(call(old, sequence, 49), add(1, 1))]);
@@ -150,7 +150,7 @@ fn sessions_take_as_many_rows_as_calls_in_flight_and_end_when_others_need_the_ro
         member = world.open().unwrap();
     }
     assert_eq!(all(&**member.store()).get(&1), before.get(&1));
-    // 4 sessions with one row each, and the births of the expired one.
+    // Four sessions with one row each, plus the row with the creation time of the evicted session.
     assert_eq!(rows(&member), small().sessions_max + 1);
     world.clock.advance(1);
     run(&mut member, vec![(call(world.client(), 1, 1), add(2, 1))]);
@@ -214,7 +214,7 @@ fn reads_and_deletes_go_on_when_the_disk_is_full() {
             assert_eq!(answers[0].as_ref().unwrap_err().code, ErrorCode::DiskFull);
             assert!(answers[1].is_ok() && answers[2].is_ok(), "{answers:?}");
         }
-        // So does a start.
+        // The member can also restart on a full disk.
         drop(member);
         member = world.open().unwrap();
         world.disk.faults.set_available(1 << 30);
@@ -245,14 +245,14 @@ fn a_state_without_its_log_and_a_log_that_ends_early_are_refused() {
     let bytes = world.env.disk.read(&file).unwrap();
     world.env.disk.remove_file(&file).unwrap();
     let error = world.open().err().unwrap();
-    assert!(error.to_string().contains("its log is gone"), "{error}");
-    // Also where all else is: it may have voted, and others may count on what it had.
+    assert!(error.to_string().contains("the Raft log is missing"), "{error}");
+    // The same applies if the store is missing too, because the member may have voted or acknowledged entries.
     let store = world.opener.store.lock().take();
     world.env.disk.remove_dir_all(&world.config().folder.join("store")).unwrap();
     let error = world.open().err().unwrap();
-    assert!(error.to_string().contains("its log is gone"), "{error}");
+    assert!(error.to_string().contains("the Raft log is missing"), "{error}");
     *world.opener.store.lock() = store;
-    // Only the file's header: as if everything after had never been.
+    // Truncate the log file to its header, which loses all entries.
     world.env.disk.write_atomic(&file, &bytes[..128]).unwrap();
     let error = world.open().err().unwrap();
     assert!(error.to_string().contains("persisted entries are lost"), "{error}");
@@ -275,12 +275,12 @@ fn a_missing_store_comes_back_from_snapshot_and_log() {
     let member = world.open().unwrap();
     assert_eq!(all(&**member.store()), whole);
     drop(member);
-    // Without snapshots it cannot: the log was cut behind them.
+    // Without a snapshot the store cannot be restored, because the log was compacted.
     world.env.disk.remove_dir_all(&store).unwrap();
     world.env.disk.remove_dir_all(&world.config().folder.join("snapshots")).unwrap();
     *world.opener.store.lock() = None;
     let error = world.open().err().unwrap();
-    assert!(error.to_string().contains("there is no snapshot between"), "{error}");
+    assert!(error.to_string().contains("no snapshot covers the gap"), "{error}");
 }
 
 #[test]
@@ -289,7 +289,7 @@ fn another_leaders_rows_are_noticed_by_their_digest() {
     let mut member = world.open().unwrap();
     run(&mut member, vec![(None, add(1, 1)), (None, add(1, 1))]);
     drop(member);
-    // The state is made another one than the log tells: the position's digest is not that of the next entry's leader.
+    // Change the stored digest, so that it differs from the leader's digest in the next entry to replay.
     let store = world.opener.store.lock().clone().unwrap();
     let mut position = Position::read(&store).unwrap().unwrap();
     position.digest ^= 1;
@@ -315,7 +315,7 @@ fn more_commands_than_an_entry_takes_go_on_in_the_next_turn() {
     assert_eq!(all(&**member.store()).len(), 10);
 }
 
-/// With its thread, on RocksDB and the machine's disk.
+/// Tests that use the member's own thread, RocksDB and the real disk.
 mod real {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
@@ -354,7 +354,7 @@ mod real {
         Group::open(config, &env, Arc::new(options), Arc::new(Alone), Counters, on_hint, stopped.clone()).unwrap()
     }
 
-    /// 16 callers with 40 changes each.
+    /// Runs 16 concurrent clients with 40 commands each, and returns the expected counters.
     async fn load(group: &Group<Counters>) -> std::collections::BTreeMap<u8, u64> {
         let tasks = (0..16).map(|task| {
             let group = group.clone();
@@ -363,7 +363,7 @@ mod real {
                     let command = Command::Add { name: task, by: 1, fill: 200 };
                     group.propose(None, command).await.unwrap();
                     group.read_barrier().await.unwrap();
-                    assert_eq!(read(&*group.store(), task), sum, "what was answered is applied");
+                    assert_eq!(read(&*group.store(), task), sum, "an acknowledged command is applied");
                 }
             })
         });
@@ -382,7 +382,7 @@ mod real {
         let whole = load(&group).await;
         assert_eq!(all(&*group.store()), whole);
         group.close().await.unwrap();
-        // Hints follow the answers.
+        // Hints are delivered after the replies, so they are counted only after the close.
         assert_eq!(hints.load(Ordering::SeqCst), 640);
         let error = group.propose(None, add(1, 1)).await.unwrap_err();
         assert_eq!(error.code, ErrorCode::ShuttingDown);
@@ -401,11 +401,11 @@ mod real {
         let (first, second) = (folder.path().join("a"), folder.path().join("b"));
         let group = open(&first, u64::MAX, &stopped, &hints);
         let whole = load(&group).await;
-        // What a kill would leave: nothing was flushed, all is in the log.
+        // The copy is equivalent to the files after a kill: the store is not flushed, and the log has all entries.
         RealDisk.copy_folder(&first, &second).unwrap();
         let copied = open(&second, u64::MAX, &stopped, &hints);
         assert_eq!(all(&*copied.store()), whole);
-        // Threads of a store must not outlive the process's own end.
+        // Close both groups, because a store's threads must end before the process exits.
         copied.close().await.unwrap();
         group.close().await.unwrap();
     }
@@ -430,7 +430,7 @@ mod real {
         files
     }
 
-    /// What a member says when it is started there and everything is read; `None` where it refuses to start, or to read.
+    /// Starts a member in `dir` and reads all counters. Returns `None` if the start or the read fails.
     async fn told(folder: &Path) -> Option<std::collections::BTreeMap<u8, u64>> {
         let (config, env, stopped) = (config(folder, u64::MAX), Env::system(), CancellationToken::new());
         let store = Arc::new(RocksOptions { memory: Memory::new(8 << 20, 4 << 20), ..RocksOptions::default() });
@@ -442,12 +442,13 @@ mod real {
         let value = |row: &[u8]| u64::from_be_bytes(row[..8].try_into().unwrap());
         let told = rows.map(|rows| rows.iter().map(|(key, row)| (key[0], value(row))).collect());
         drop(store);
-        // Where it cannot flush it has said so.
+        // The close may fail on a corrupt store. The member logs that error.
         let _closed = group.close().await;
         told
     }
 
-    /// Every file of a member in turn is damaged: bits flipped, cut short, gone. The member refuses, or has everything; never something else.
+    /// Flips bits in, truncates and deletes each of a member's files in turn. The member must either fail or return all
+    /// data, and must never return wrong data.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_member_with_rotten_files_tells_the_truth_or_nothing() {
         let folder = tempfile::tempdir().unwrap();
@@ -481,7 +482,7 @@ mod real {
                     None => refused += 1,
                     Some(found) => {
                         served += 1;
-                        assert_eq!(found, whole, "damage {damage} of {} went unnoticed", path.display());
+                        assert_eq!(found, whole, "corruption {damage} of {} was not detected", path.display());
                     }
                 }
             }

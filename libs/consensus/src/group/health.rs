@@ -1,27 +1,27 @@
-//! The health of a group's members, as one member sees it from their reports and messages. Pure.
+//! Tracks the health of a group's members from their reports and messages. This module performs no I/O.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use crate::core::{Index, MemberId};
 
-/// A member counts as reachable for this long after its last Raft message, even if it gives no report.
+/// A member counts as reachable for this long after its last Raft message, even if it sends no report.
 const MESSAGE_TTL: Duration = Duration::from_millis(500);
 /// A report, and the clock reading in it, is used for this long.
 const REPORT_TTL: Duration = Duration::from_secs(3);
-/// A member that is catching up may be silent for this long, such as while it installs a snapshot.
+/// How long a member that is catching up may send no messages, for example while it installs a snapshot.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
 /// A member lags if it has not applied what another member had applied this long ago.
 const LAG_MAX: Duration = Duration::from_secs(2);
 
-/// Whether a member takes part in its group.
+/// The health of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Health {
-    /// It answers and has applied the recent entries.
+    /// The member responds and has applied the recent entries.
     Healthy,
-    /// It answers, but lacks entries that were committed some time ago.
+    /// The member responds, but has not applied entries that were committed some time ago.
     Lagging,
-    /// It does not answer.
+    /// The member does not respond.
     Unreachable,
 }
 
@@ -41,13 +41,13 @@ struct Peer {
     message_at: Option<Duration>,
     /// When the last request for a report succeeded, and the applied index in it.
     report: Option<(Duration, Index)>,
-    /// The offset of its clock from this member's boot clock.
+    /// The offset of the peer's wall clock from this member's boot clock, in milliseconds.
     clock: Option<i64>,
     /// Why the last request for a report failed.
     failure: Option<String>,
 }
 
-/// What is known about the other members. All times are boot times.
+/// The health information about the other members. All times are readings of the boot clock.
 #[derive(Debug, Default)]
 pub(super) struct Peers {
     peers: BTreeMap<MemberId, Peer>,
@@ -70,7 +70,7 @@ impl Peers {
         (peer.report, peer.clock, peer.failure) = (None, None, Some(failure));
     }
 
-    /// Records how far the group is, given an index that is known to be committed, and forgets former members.
+    /// Records the group's progress, given an index that is known to be committed, and drops former members.
     pub fn sample(&mut self, committed: Index, now: Duration, is_member: impl Fn(MemberId) -> bool) {
         self.peers.retain(|member, _| is_member(*member));
         let reported = self.peers.values().filter_map(|peer| peer.report.map(|(_, applied)| applied));
@@ -86,7 +86,7 @@ impl Peers {
         if due.is_some_and(|(_, due)| applied < *due) { Health::Lagging } else { Health::Healthy }
     }
 
-    /// Returns another member's health. `matched` is how much of the log it has, if this member leads.
+    /// Returns another member's health. `matched` is its match index, which only the leader knows.
     pub fn health(&self, member: MemberId, matched: Option<Index>, now: Duration) -> Health {
         let speaks = self.peers.get(&member).and_then(|peer| peer.message_at).is_some_and(|at| now <= at + MESSAGE_TTL);
         match self.report(member, now) {
@@ -96,7 +96,7 @@ impl Peers {
         }
     }
 
-    /// Returns whether a member has sent a message recently enough to be worth keeping the log for.
+    /// Returns whether a member has sent a message recently enough that the log should be retained for it.
     pub fn was_heard(&self, member: MemberId, now: Duration) -> bool {
         self.peers.get(&member).and_then(|peer| peer.message_at).is_some_and(|at| now <= at + SILENCE_MAX)
     }

@@ -1,4 +1,4 @@
-//! What waits for a member's thread. One lock, taken once per arrival and once per turn.
+//! The input queue of a member's thread. Its single lock is taken once per input and once per iteration.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,58 +14,60 @@ use super::{GroupStatus, TimeChange};
 use crate::call::{Call, GroupMembers};
 use crate::core::{Change, MemberId, Message, Report};
 
-/// LIMIT: messages of other members; more are lost, which they can be.
+/// LIMIT: the maximum number of queued Raft messages. Further messages are dropped, which Raft tolerates.
 const MESSAGES_MAX: usize = 1024;
-/// LIMIT: requests of admins.
+/// LIMIT: the maximum number of queued control requests.
 const ADMIN_MAX: usize = 256;
 
-/// A command on its way in.
+/// A command that is waiting to be executed.
 pub(super) struct Proposal<C> {
     pub call: Option<Call>,
     pub command: C,
     pub answer: oneshot::Sender<Result<Bytes, Error>>,
 }
 
-/// What an admin asks.
+/// A request from an admin, or an observation from another part of the process.
 pub(super) enum Admin {
-    /// To be answered once the change is applied here.
+    /// Changes the membership. The reply is sent once the change is applied on this member.
     Change(Change, oneshot::Sender<Result<(), Error>>),
-    /// To be answered once the other member is being brought up to date.
+    /// Transfers leadership. The reply is sent once the transfer has started.
     Transfer(MemberId, oneshot::Sender<Result<(), Error>>),
-    /// To be answered once the latest layout is in force here.
+    /// Raises the layout version. The reply is sent once the new version is applied on this member.
     Finalize(oneshot::Sender<Result<(), Error>>),
     Describe(oneshot::Sender<GroupMembers>),
     Status(oneshot::Sender<GroupStatus>),
-    /// Carries the admin's clock. To be answered once the new time is applied here.
+    /// Confirms or repairs the time, given the admin's clock. The reply is sent once the new time is applied on this
+    /// member.
     Time(TimeChange, u64, oneshot::Sender<Result<(), Error>>),
-    /// Another member's report with the offset of its clock from the boot clock, or why there is none.
+    /// Another member's report and the offset of its clock from the boot clock, or the reason why the request for it
+    /// failed.
     Report(MemberId, Result<(Report, Option<i64>), String>),
     /// The offset of another role's time from the boot clock.
     Witness(i64),
-    /// A snapshot is needed now: another member asked for one, and there is none.
+    /// Takes a snapshot now, because another member requested one and none exists.
     Snapshot,
-    /// The role found damage in the store.
+    /// The role found corruption in the store.
     Damaged(String),
 }
 
-/// Everything that waits.
+/// All inputs that have arrived since the last iteration.
 pub(super) struct Arrived<C> {
     pub proposals: VecDeque<Proposal<C>>,
     pub reads: Vec<oneshot::Sender<Result<(), Error>>>,
     pub messages: Vec<Message>,
     pub admin: Vec<Admin>,
     pub snapshot: Option<Taken>,
-    /// How far the snapshot is that was fetched, or why none was.
+    /// The position of a fetched snapshot, or the reason why the fetch failed.
     pub fetched: Option<Result<Position, String>>,
     pub end: Option<End>,
 }
 
-/// How the thread is to end.
+/// How the member's thread stops.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum End {
-    /// Answers what waits, flushes.
+    /// Finishes the queued requests and flushes the store.
     Close,
-    /// Nobody is there any more: as a crash would.
+    /// Stops immediately, as in a crash, because all handles were dropped.
     Abandoned,
 }
 
@@ -95,7 +97,7 @@ impl<C> Arrived<C> {
     }
 }
 
-/// See the module.
+/// A bounded queue of inputs from the handles to the member's thread.
 pub(super) struct Inbox<C> {
     waiting: Mutex<Waiting<C>>,
     something: Condvar,
@@ -104,7 +106,7 @@ pub(super) struct Inbox<C> {
 
 struct Waiting<C> {
     arrived: Arrived<C>,
-    /// Why nothing is taken any more.
+    /// The error with which new inputs are rejected once the inbox is closed.
     refusal: Option<Error>,
 }
 
@@ -129,7 +131,10 @@ impl<C> Inbox<C> {
         let max = self.queue_max;
         self.enter(|arrived| {
             if arrived.proposals.len() >= max {
-                return Err(Error::new(ErrorCode::Overloaded, format!("{max} changes wait for the log already")));
+                return Err(Error::new(
+                    ErrorCode::Overloaded,
+                    format!("too many queued writes: the maximum is {max}; retry later"),
+                ));
             }
             arrived.proposals.push_back(proposal);
             Ok(())
@@ -140,7 +145,10 @@ impl<C> Inbox<C> {
         let max = self.queue_max;
         self.enter(|arrived| {
             if arrived.reads.len() >= max {
-                return Err(Error::new(ErrorCode::Overloaded, format!("{max} reads wait for the log already")));
+                return Err(Error::new(
+                    ErrorCode::Overloaded,
+                    format!("too many queued reads: the maximum is {max}; retry later"),
+                ));
             }
             arrived.reads.push(answer);
             Ok(())
@@ -155,7 +163,7 @@ impl<C> Inbox<C> {
             Ok(())
         });
         if entered.is_err() {
-            tracing::debug!("a message for a member that stopped");
+            tracing::debug!("dropped a Raft message: this member has stopped");
         }
     }
 
@@ -164,7 +172,7 @@ impl<C> Inbox<C> {
             if arrived.admin.len() >= ADMIN_MAX {
                 return Err(Error::new(
                     ErrorCode::Overloaded,
-                    format!("{ADMIN_MAX} requests about the group wait already"),
+                    format!("too many queued admin requests: the maximum is {ADMIN_MAX}; retry later"),
                 ));
             }
             arrived.admin.push(request);
@@ -187,7 +195,7 @@ impl<C> Inbox<C> {
         self.something.notify_one();
     }
 
-    /// Takes everything; waits for something where there is nothing and `wait` says so, at most so long.
+    /// Takes all queued inputs. If there are none and `wait` is set, blocks until one arrives or `timeout` expires.
     pub fn take(&self, wait: bool, at_most: Option<Duration>) -> Arrived<C> {
         let mut waiting = self.waiting.lock();
         if wait {
@@ -202,14 +210,15 @@ impl<C> Inbox<C> {
         std::mem::take(&mut waiting.arrived)
     }
 
-    /// Takes nothing from now on; what waits is refused as well. The first reason stays.
+    /// Closes the inbox, and fails all queued and future proposals and reads. If it is already closed, the first error
+    /// is kept.
     pub fn shut(&self, refusal: &Error) {
         let (arrived, refusal) = {
             let mut waiting = self.waiting.lock();
             let refusal = waiting.refusal.get_or_insert_with(|| refusal.clone()).clone();
             (std::mem::take(&mut waiting.arrived), refusal)
         };
-        // Nobody waits where the other end is gone.
+        // A send fails only if the caller has stopped waiting.
         for proposal in arrived.proposals {
             let _gone = proposal.answer.send(Err(refusal.clone()));
         }

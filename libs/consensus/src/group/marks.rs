@@ -1,6 +1,8 @@
-//! The file `COMMITTED`: high-water marks of the committed log, which reveal a truncated log or an older majority.
+//! The `COMMITTED` file, which stores high-water marks of the committed log. They reveal a truncated log, or a majority
+//! that was restored from older state.
 //!
-//! The marks are written about twice a second, after the entries are durable. They may be out of date but never early.
+//! The marks are written about twice a second, after the entries are durable. They may lag behind the log, but are
+//! never ahead of it.
 
 use std::io;
 use std::path::Path;
@@ -22,7 +24,7 @@ pub(crate) struct Marks {
 }
 
 impl Marks {
-    /// Reads the marks. A missing or corrupt file gives none, because the log does not depend on them.
+    /// Reads the marks. Returns empty marks if the file is missing or corrupt, because the log does not depend on them.
     pub fn read(disk: &dyn Disk, folder: &Path) -> io::Result<Self> {
         let path = folder.join(FILE);
         if !disk.exists(&path) {

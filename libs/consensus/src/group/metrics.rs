@@ -1,48 +1,48 @@
-//! Metrics of a group's member. Handles are made once.
+//! The metrics of a group's member.
 
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
-/// All handles.
+/// The metric handles, which are created once per member.
 pub(super) struct Metrics {
-    /// Commands in one entry.
+    /// The number of commands per entry.
     pub batch_commands: Histogram,
-    /// Bytes of one entry.
+    /// The size of an entry in bytes.
     pub batch_bytes: Histogram,
-    /// Executing the commands of one entry.
+    /// The time to execute the commands of one entry.
     pub execute_seconds: Histogram,
-    /// One append with its fdatasync.
+    /// The time of one log append, including its fdatasync.
     pub append_seconds: Histogram,
-    /// Writing applied entries to the store.
+    /// The time to write committed entries to the store.
     pub apply_seconds: Histogram,
-    /// Taking a snapshot.
+    /// The time to take a snapshot.
     pub snapshot_seconds: Histogram,
-    /// Commands taken in by one turn that had to wait for a later one.
+    /// The number of commands left in the queue for a later iteration.
     pub queue: Gauge,
-    /// Commands executed with rows.
+    /// Executed commands that changed rows.
     pub changes: Counter,
-    /// Commands executed without rows: refusals, and changes that were there already.
+    /// Commands that changed no rows, because they were rejected or their change already existed.
     pub unchanged: Counter,
-    /// Repeated calls that got their first answer.
+    /// Retried calls that received their stored reply.
     pub repeats: Counter,
-    /// Sessions with answers kept.
+    /// The number of sessions with stored replies.
     pub sessions: Gauge,
-    /// Bytes of the log's files.
+    /// The total size of the log's files in bytes.
     pub log_bytes: Gauge,
-    /// Last applied entry.
+    /// The index of the last applied entry.
     pub applied: Gauge,
-    /// Present term.
+    /// The current term.
     pub term: Gauge,
-    /// 1 while it leads.
+    /// 1 while this member is the leader.
     pub leader: Gauge,
-    /// 1 while the member knows a leader.
+    /// 1 while this member knows a leader.
     pub has_leader: Gauge,
-    /// Members that do not answer this one.
+    /// The number of members that do not respond to this one.
     pub unreachable: Gauge,
-    /// Members that answer but lack committed entries, including this one.
+    /// The number of members, including this one, that respond but have not applied committed entries.
     pub lagging: Gauge,
     /// 1 while the clocks and the log's time agree.
     pub time_confirmed: Gauge,
-    /// How far this member's clock is ahead of the group's date.
+    /// How far this member's clock is ahead of the group's date, in seconds.
     pub clock_offset: Gauge,
 }
 

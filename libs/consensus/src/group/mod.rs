@@ -1,7 +1,8 @@
-//! A member of a replicated group as a role sees it: propose, read, look at the rows.
+//! A role's handle to its member of a Raft group, for proposing commands and reading the replicated state.
 //!
-//! One thread owns the protocol, the log and the execution ([`member`]); handles pass work to it through a bounded inbox and wait
-//! without holding a thread. Reads of a group of one cost nothing: what was answered is applied.
+//! One thread owns the Raft core, the log and the executor (see [`member`]). Handles pass work to that thread through a
+//! bounded inbox and wait asynchronously. In a single-member group, reads need no barrier because every acknowledged
+//! command is already applied.
 
 mod batch_entry;
 pub mod bulk;
@@ -64,97 +65,98 @@ pub use position::{FIRST_LAYOUT, GROUP_TABLES};
 pub use status::{GroupStatus, MemberHealth, Problems};
 pub use time::{GroupTime, TimeChange, TimeState};
 
-/// Why a member stopped or does not start. Nothing acknowledged is lost by it.
+/// The reason why a member stopped or cannot start. Stopping loses no acknowledged data.
 #[derive(Debug, thiserror::Error)]
 pub enum StopReason {
-    /// The log.
+    /// The log failed.
     #[error(transparent)]
     Log(#[from] LogError),
-    /// The store.
+    /// The store failed.
     #[error(transparent)]
     Store(#[from] ozone_kvstore::Error),
-    /// A folder or file besides them.
-    #[error("{attempted} `{}`: {source}", path.display())]
+    /// An operation on another file or directory of the group failed.
+    #[error("failed to {attempted} `{}`: {source}", path.display())]
     Disk {
-        /// What was being done.
+        /// The operation that failed.
         attempted: &'static str,
-        /// To what.
+        /// The file or directory.
         path: PathBuf,
-        /// The cause.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// Another process, or another member in this one, uses the folder.
-    #[error("folder `{}` is in use by another process", folder.display())]
+    /// Another process, or another member in this process, has locked the directory.
+    #[error("directory `{}` is in use by another process", folder.display())]
     InUse {
-        /// The group's folder.
+        /// The group's directory.
         folder: PathBuf,
     },
-    /// What lies in log, store and snapshots does not make up a whole.
+    /// The log, the store and the snapshots are inconsistent with each other.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// The log's entries do not follow each other.
-    #[error("log of the group: {0}")]
+    /// The log's entries are not consecutive.
+    #[error("inconsistent Raft log: {0}")]
     Restore(#[from] RestoreError),
-    /// There was a log, and it is gone.
+    /// The member once had a log, which is now missing.
     #[error(
-        "what is left in `{}` has entries up to {applied} applied, but its log is gone; bring the log's folder back, or, with other members in the \
-         group, remove this member and add it again under a new id",
+        "the state in `{}` has applied entries up to {applied}, but the Raft log is missing; restore the `log` \
+         directory, or if the group has other members, remove this member and add it again under a new ID",
         folder.display()
     )]
     LogMissing {
-        /// The group's folder.
+        /// The group's directory.
         folder: PathBuf,
-        /// Last applied entry.
+        /// The last applied entry.
         applied: EntryId,
     },
-    /// The store is gone or too old, and there is no snapshot to go back to.
+    /// The store is missing or too old for the log, and no snapshot can replace it.
     #[error(
-        "the store in `{}` is missing or has only entry {applied} applied; the log begins after {cut}, and there is no snapshot between; bring \
-         `store` or `snapshots` back from a copy",
+        "the store in `{}` is missing or has applied entries only up to {applied}, the Raft log starts after entry \
+         {cut}, and no snapshot covers the gap; restore `store` or `snapshots` from a backup",
         folder.display()
     )]
     StateMissing {
-        /// The group's folder.
+        /// The group's directory.
         folder: PathBuf,
-        /// Last applied entry.
+        /// The last applied entry.
         applied: EntryId,
-        /// Last entry cut off the log.
+        /// The last entry that log compaction removed.
         cut: EntryId,
     },
-    /// A snapshot's description does not read.
-    #[error("snapshot `{}`: {detail}", path.display())]
+    /// A snapshot's metadata is corrupt.
+    #[error("corrupt Raft snapshot `{}`: {detail}", path.display())]
     Snapshot {
-        /// The file.
+        /// The snapshot's metadata file or directory.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the problem.
         detail: String,
     },
-    /// An entry of a newer version, or garbage.
-    #[error("entry {id} of the log cannot be applied: {detail}")]
+    /// A log entry is corrupt or was written by a newer version.
+    #[error("failed to apply Raft log entry {id}: {detail}")]
     Entry {
-        /// Which.
+        /// The entry's ID.
         id: EntryId,
-        /// What is wrong.
+        /// A description of the problem.
         detail: String,
     },
-    /// The rows of this member are not those of the leader.
+    /// This member's state differs from the leader's.
     #[error(
-        "before entry {id} the digest of this member's rows is {ours:016x}, the leader's {leaders:016x}: one of them has other rows"
+        "the replicated state has diverged before entry {id}: this member's digest is {ours:016x} and the leader's is \
+         {leaders:016x}"
     )]
     Diverged {
-        /// Where it was noticed.
+        /// The entry at which the difference was detected.
         id: EntryId,
-        /// Of this member.
+        /// This member's digest.
         ours: u64,
-        /// Of the leader that made the entry.
+        /// The digest of the leader that created the entry.
         leaders: u64,
     },
     /// The leader lacks entries that this member knows to be committed.
     #[error(
         "this member has committed the entries up to {}, but the log of leader {:016x} has a different entry {}: \
-         members were started on older copies of their folders. This member's files were not changed. To keep its \
-         state, stop all members and run this one with --recover; to keep the leader's, move this member's folder \
-         away and start it with --bootstrap",
+         members were started on older copies of their directories. This member's files were not changed. To keep \
+         its state, stop all members and run this one with --recover; to keep the leader's, move this member's \
+         directory away and start it with --bootstrap",
         .0.commit, .0.leader.0, .0.entry
     )]
     Conflict(Conflict),
@@ -165,7 +167,7 @@ pub enum StopReason {
         folder.display()
     )]
     LogBehind {
-        /// The group's folder.
+        /// The group's directory.
         folder: PathBuf,
         /// The last entry of the log.
         last: EntryId,
@@ -173,26 +175,27 @@ pub enum StopReason {
         committed: EntryId,
     },
     /// A thread could not be started.
-    #[error("start a thread: {0}")]
+    #[error("failed to start a thread: {0}")]
     Thread(io::Error),
-    /// Written by a later version.
+    /// The state was written by a newer version.
     #[error(
-        "the group's rows have layout {found}, and this build knows layouts up to {known}: start the version that wrote them, or a later one"
+        "the stored data has layout version {found}, but this build supports only versions up to {known}; run the \
+         release that wrote the data, or a later one"
     )]
     Layout {
-        /// Of the rows.
+        /// The layout version of the stored rows.
         found: u32,
-        /// The latest that this build knows.
+        /// The latest layout version that this build supports.
         known: u32,
     },
-    /// A fault of our own.
+    /// An internal invariant was violated, which indicates a bug.
     #[error("broken invariant: {0}")]
     Invariant(String),
 }
 
 impl StopReason {
-    /// Whether this member's files are gone, or are not what it wrote: others of the group still have everything. Where members' rows differ it is not known whose are
-    /// right, so that is none.
+    /// Returns whether this member's files are missing or corrupt, in which case it can recover from the other members.
+    /// Divergence does not count, because it is unknown which member has the correct state.
     pub(crate) const fn is_damage(&self) -> bool {
         matches!(
             self,
@@ -220,24 +223,25 @@ impl From<StopReason> for Error {
     }
 }
 
-/// Bounds of a member. Components' sizes, not an operator's settings.
+/// The resource limits of a member. They are internal, and operators cannot configure them.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Changes, and reads, that may wait; more are refused as `Overloaded`.
+    /// The maximum number of queued commands, and of queued reads. Further requests fail with `Overloaded`.
     pub queue_max: usize,
-    /// An entry takes no more commands once its rows have so many bytes.
+    /// The size of an entry's rows, in bytes, at which no more commands are added to the entry.
     pub batch_bytes: usize,
-    /// Space in the log reserved for what the last command of an entry adds beyond that.
+    /// Additional log space to reserve, in bytes, because the last command of an entry may exceed `batch_bytes`.
     pub batch_slack_bytes: usize,
-    /// Commands in one entry.
+    /// The maximum number of commands in one entry.
     pub batch_commands: usize,
-    /// Bytes of log after which a snapshot is taken and the log cut behind it.
+    /// The log growth, in bytes, after which the member takes a snapshot and compacts the log.
     pub snapshot_log_bytes: u64,
-    /// Bytes of log that may stay for unreachable members. A member that is catching up gets 32 times as much.
+    /// The maximum log size, in bytes, that is retained for unreachable members. For a member that is catching up, the
+    /// maximum is 32 times as large.
     pub kept_log_bytes: u64,
-    /// Callers' sessions whose answers are kept.
+    /// The maximum number of client sessions whose replies are stored.
     pub sessions_max: usize,
-    /// Sizes of log files.
+    /// The sizes of the log's files.
     pub log: LogConfig,
 }
 
@@ -256,36 +260,36 @@ impl Default for Limits {
     }
 }
 
-/// Which group and member it is, and where it lies.
+/// The identity, location and limits of a member.
 #[derive(Clone, Debug)]
 pub struct GroupConfig {
-    /// Short name for metrics, logs and threads, such as `om`.
+    /// The group's short name for metrics, logs and threads, such as `om`.
     pub name: &'static str,
-    /// The cluster's id: a log of another cluster is refused.
+    /// The cluster ID. A log of another cluster is rejected.
     pub group: [u8; 16],
-    /// This member. Not 0, and never another with the same log.
+    /// This member's ID. It must not be 0, and must never change for a given log.
     pub member: MemberId,
-    /// The group's first member ever: this one where it founds the group.
+    /// The member that founded the group. Equal to `member` if this member is the founder.
     pub founder: MemberId,
-    /// Folder of log, store and snapshots.
+    /// The directory that contains the log, the store and the snapshots.
     pub folder: PathBuf,
-    /// The role's tables; the group adds [`GROUP_TABLES`].
+    /// The role's tables. The group adds [`GROUP_TABLES`].
     pub tables: Vec<(Table, TableOptions)>,
-    /// The latest version of the rows' formats that this build knows; from [`FIRST_LAYOUT`] on it knows all. A new group takes it at once; one that is there
-    /// keeps its own until [`Group::finalize`].
+    /// The latest layout version that this build supports. The build must support all versions from [`FIRST_LAYOUT`] up
+    /// to this one. A new group uses it immediately; an existing group keeps its version until [`Group::finalize`].
     pub layout: u32,
-    /// Disk space kept back for commands that free some; see [`Executor::frees`]. 0 = none.
+    /// Disk space reserved for commands that free space, in bytes, or 0 for none. See [`Executor::frees_space`].
     pub reserve_bytes: u64,
-    /// Bounds.
+    /// The member's resource limits.
     pub limits: Limits,
 }
 
-/// How a group opens its store; it does so once its folder holds what it should.
+/// Opens a group's store. The group calls this once it has prepared the store's directory.
 pub trait OpenStore: Send + Sync + 'static {
-    /// Opens the store in `folder`, made where it is absent.
+    /// Opens the store in `dir`, creating it if it does not exist.
     ///
     /// # Errors
-    /// As the store's.
+    /// Returns the store's error if it cannot be opened.
     fn open(&self, folder: &Path, tables: &[(Table, TableOptions)]) -> ozone_kvstore::Result<Arc<dyn Store>>;
 }
 
@@ -295,7 +299,7 @@ impl OpenStore for RocksOptions {
     }
 }
 
-/// Ends the thread once the last handle is gone without a close.
+/// Stops the member's thread if the last handle is dropped without [`Group::close`].
 struct LastHandle<C>(Arc<Inbox<C>>);
 
 impl<C> Drop for LastHandle<C> {
@@ -304,7 +308,8 @@ impl<C> Drop for LastHandle<C> {
     }
 }
 
-/// A handle. Clones are the same member; when the last one is dropped without [`Group::close`], the member ends as in a crash.
+/// A handle to a member. Clones refer to the same member. If the last clone is dropped without [`Group::close`], the
+/// member stops as if it had crashed.
 pub struct Group<E: Executor> {
     inbox: Arc<Inbox<E::Command>>,
     standing: Arc<Standing>,
@@ -332,32 +337,37 @@ impl<E: Executor> Clone for Group<E> {
 }
 
 impl<E: Executor> Group<E> {
-    /// Executes a command, makes its effects durable on a quorum and applies them; then gives its answer. A repeat of `call` gets the first answer.
+    /// Executes a command, replicates its effects to a quorum, applies them and returns the reply. A retry of `call`
+    /// returns the first reply.
     ///
-    /// cancel-safe: the change happens or not, as when the answer is lost.
+    /// cancel-safe: the command may or may not take effect, just as if the reply were lost.
     ///
     /// # Errors
-    /// The command's refusal; `Overloaded`, `DiskFull`: it had no effect; `NotLeader`: another member leads; `SessionExpired`: as of a session
-    /// that was forgotten it was not executed; `Unavailable`: it may or may not have effect.
+    /// - The command's own error if the executor rejects it.
+    /// - `Overloaded` or `DiskFull`: the command had no effect.
+    /// - `NotLeader`: this member is not the leader.
+    /// - `SessionExpired`: the call's session was evicted, and the command was not executed.
+    /// - `Unavailable`: the command may or may not take effect.
     pub async fn propose(&self, call: Option<Call>, command: E::Command) -> Result<Bytes, Error> {
         let (answer, answered) = oneshot::channel();
         self.inbox.propose(Proposal { call, command, answer })?;
         answered.await.unwrap_or_else(|_| Err(self.gone()))
     }
 
-    /// The same for a change of the role's own. Not repeated, so it must be such that doing it twice is harmless.
+    /// Proposes a command that the role itself originates. It is not deduplicated, so it must be idempotent.
     ///
     /// # Errors
-    /// As [`Group::propose`].
+    /// See [`Group::propose`].
     pub async fn propose_internal(&self, command: E::Command) -> Result<Bytes, Error> {
         self.propose(None, command).await
     }
 
-    /// After it [`Group::store`] shows everything answered before it was called (linearizable). Free in a group of one, and nearly so on a leader; a follower
-    /// asks its leader how far it must be.
+    /// Waits until [`Group::store`] reflects every command that was acknowledged before this call, which makes a
+    /// following read linearizable. This is free in a single-member group and nearly free on a leader. A follower
+    /// requests the read index from its leader.
     ///
     /// # Errors
-    /// `NotLeader`, `Overloaded`, `Unavailable`; nothing was changed.
+    /// `NotLeader`, `Overloaded` or `Unavailable`. The barrier changes nothing, so it is safe to retry.
     pub async fn read_barrier(&self) -> Result<(), Error> {
         if self.standing.leads_alone() || self.standing.has_lease(self.clock.boot()) {
             return Ok(());
@@ -367,55 +377,61 @@ impl<E: Executor> Group<E> {
         answered.await.unwrap_or_else(|_| Err(self.gone()))
     }
 
-    /// The applied rows. To be asked for anew by each request: a member that fell behind gets another store.
+    /// Returns the store with the applied rows. Call this again for each request, because installing a snapshot
+    /// replaces the store.
     pub fn store(&self) -> Arc<dyn Store> {
         self.store.read().clone()
     }
 
-    /// How this member stands.
+    /// Returns a summary of this member's Raft state.
     pub fn state(&self) -> GroupState {
         self.standing.get()
     }
 
-    /// Told whenever [`Group::state`] has another term, this member begins or ceases to lead, or the voters are more or fewer.
+    /// Returns a receiver that is notified when the term or the number of voters in [`Group::state`] changes, and when
+    /// this member gains or loses leadership.
     pub fn state_changes(&self) -> watch::Receiver<()> {
         self.standing.changed.subscribe()
     }
 
-    /// Hands in a message of another member; `message.from` must be who sent it.
+    /// Delivers a message from another member. The caller must have authenticated `message.from`.
     pub fn deliver(&self, message: Message) {
         self.inbox.deliver(message);
     }
 
-    /// Changes the membership by one member; returns once that is committed and applied here. A change that is there already is done.
+    /// Applies a single-member change to the membership, and returns once the change is committed and applied on this
+    /// member. Succeeds immediately if the membership already reflects the change.
     ///
     /// # Errors
-    /// `NotLeader`; `InvalidArgument` where it makes no sense; `Unavailable`, to be tried again: another change is under way, or the learner to
-    /// promote is behind; or leadership was lost, and the change may come about or not.
+    /// - `NotLeader` if this member is not the leader.
+    /// - `InvalidArgument` if the change is invalid.
+    /// - `Unavailable`, which can be retried, if another change is in progress or the learner to promote is lagging.
+    ///   Also if leadership was lost, in which case the change may or may not take effect.
     pub async fn change_members(&self, change: Change) -> Result<(), Error> {
         self.ask(|answer| Admin::Change(change, answer)).await?
     }
 
-    /// Has the group use the latest layout that this build knows: there is no way back to a build that does not know it.
+    /// Upgrades the group to the latest layout version that this build supports. Afterwards, the group cannot be
+    /// downgraded to a build that does not support that version.
     ///
     /// # Errors
-    /// `NotLeader`; `Unavailable` where leadership was lost: it may come about or not.
+    /// `NotLeader`, or `Unavailable` if leadership was lost, in which case the upgrade may or may not take effect.
     pub async fn finalize(&self) -> Result<(), Error> {
         self.ask(Admin::Finalize).await?
     }
 
-    /// Begins to hand leadership over to another voter.
+    /// Starts transferring leadership to another voter.
     ///
     /// # Errors
-    /// `NotLeader`, or `InvalidArgument` where it is not another voter.
+    /// `NotLeader`, or `InvalidArgument` if `to` is not another voter.
     pub async fn transfer_leadership(&self, to: MemberId) -> Result<(), Error> {
         self.ask(|answer| Admin::Transfer(to, answer)).await?
     }
 
-    /// The group as this member sees it.
+    /// Returns the membership as this member sees it.
     ///
     /// # Errors
-    /// Where the member has ended.
+    /// Fails if the member has stopped.
     pub async fn members(&self) -> Result<GroupMembers, Error> {
         self.ask(Admin::Describe).await
     }
@@ -428,12 +444,12 @@ impl<E: Executor> Group<E> {
     /// Returns the members' health and the time as this member sees them.
     ///
     /// # Errors
-    /// The member has ended.
+    /// Fails if the member has stopped.
     pub async fn status(&self) -> Result<GroupStatus, Error> {
         self.ask(Admin::Status).await
     }
 
-    /// Returns what was wrong with the group at the last check, which is at most a second old.
+    /// Returns the problems found by the last health check, which is at most one second old.
     pub fn problems(&self) -> Problems {
         self.standing.problems()
     }
@@ -456,18 +472,18 @@ impl<E: Executor> Group<E> {
         self.notify(Admin::Witness(Reading::of(&*self.clock).offset_of(time_ms)));
     }
 
-    /// Hands in another member's report and the current reading of its clock.
+    /// Delivers another member's report and the current reading of its clock.
     pub(crate) fn peer_reported(&self, member: MemberId, report: Report, clock_ms: Option<u64>) {
         let clock = clock_ms.map(|clock_ms| Reading::of(&*self.clock).offset_of(clock_ms));
         self.notify(Admin::Report(member, Ok((report, clock))));
     }
 
-    /// Notes that another member gave no report.
+    /// Records that a request for another member's report failed.
     pub(crate) fn peer_failed(&self, member: MemberId, failure: &str) {
         self.notify(Admin::Report(member, Err(failure.to_owned())));
     }
 
-    /// Passes on an observation that its source repeats regularly.
+    /// Queues an observation for the member's thread. Dropping it is harmless, because its source repeats it regularly.
     fn notify(&self, observation: Admin) {
         if let Err(error) = self.inbox.admin(observation) {
             tracing::debug!(group = self.name, %error, "dropped an observation of another member");
@@ -480,29 +496,35 @@ impl<E: Executor> Group<E> {
         answered.await.map_err(|_| self.gone())
     }
 
-    /// The role found that the store does not read. Where others of the group can go on, this member stops, and its next start begins anew.
+    /// Reports that the role found corruption in the store. If the group has other voters, this member stops, and
+    /// rejoins as a new member at its next start.
     pub fn report_damage(&self, found: &str) {
         if self.inbox.admin(Admin::Damaged(found.to_owned())).is_err() {
-            tracing::debug!(group = self.name, "damage to the store of a member that stops already");
+            tracing::debug!(group = self.name, "dropped a corruption report: the member is stopping or overloaded");
         }
     }
 
-    /// The folder of the latest snapshot, for others to fetch; where there is none, one is begun.
+    /// Returns the directory of the latest snapshot, for other members to fetch. Starts a snapshot if there is none.
     ///
     /// # Errors
-    /// `Unavailable` where there is none yet; the disk's.
+    /// `Unavailable` if there is no snapshot yet, or a disk error.
     pub fn latest_snapshot(&self) -> Result<PathBuf, Error> {
         if let Some(folder) = self.snapshots.latest_folder()? {
             return Ok(folder);
         }
         self.inbox.admin(Admin::Snapshot)?;
-        Err(Error::new(ErrorCode::Unavailable, format!("the {} group's member has no snapshot yet", self.name)))
+        Err(Error::new(
+            ErrorCode::Unavailable,
+            format!("this {} member has no Raft snapshot yet; retry later", self.name),
+        ))
     }
 
-    /// Answers what waits, makes the state durable and ends. Calls after it are refused. Further closes wait for nothing.
+    /// Finishes the queued requests, flushes the store and stops the member. Later requests are rejected, and later
+    /// calls to `close` return immediately.
     ///
     /// # Errors
-    /// Where the member had stopped before or could not flush. Nothing acknowledged is lost by that: the log has it.
+    /// Fails if the member had already stopped or the flush failed. No acknowledged data is lost, because it is in the
+    /// log.
     pub async fn close(&self) -> Result<(), Error> {
         self.inbox.end(End::Close);
         let thread = self.thread.lock().take();
@@ -513,16 +535,16 @@ impl<E: Executor> Group<E> {
     }
 
     fn gone(&self) -> Error {
-        Error::new(ErrorCode::Unavailable, format!("the {} group's member ended", self.name))
+        Error::new(ErrorCode::Unavailable, format!("this member of the {} group has stopped", self.name))
     }
 
-    /// Opens a member, replaying what its store lacks, and starts its thread. A sole voter leads when this returns. Blocks: for
-    /// use on a thread that may.
+    /// Opens a member, replays the log entries that its store lacks, and starts its thread. A sole voter is the leader
+    /// when this returns. This function blocks, so do not call it on an async worker thread.
     ///
-    /// `stopped` is cancelled when the member cannot go on.
+    /// `stopped` is cancelled if the member fails.
     ///
     /// # Errors
-    /// Damage, loss, another member's files, a disk that fails: see [`StopReason`].
+    /// Fails if the files are corrupt, missing or belong to another member, or if the disk fails. See [`StopReason`].
     pub fn open(
         config: GroupConfig,
         env: &ozone_common::env::Env,
@@ -541,29 +563,29 @@ impl<E: Executor> Group<E> {
         let (ended, thread) = oneshot::channel();
         let (run_inbox, run_standing) = (inbox.clone(), standing.clone());
         let run = move || {
-            // Also where the thread panics.
+            // The guard also cancels `stopped` if the thread panics.
             let guard = stopped.drop_guard();
             let shut = open::ShutOnDrop { name, inbox: run_inbox, standing: run_standing };
             let result = member.run();
             if result.is_ok() {
-                // An orderly end is not the role's to stop for.
+                // After a clean shutdown, the role does not need to be stopped.
                 guard.disarm();
             }
             let error = match &result {
-                Ok(()) => Error::new(ErrorCode::ShuttingDown, format!("the {name} group's member was closed")),
+                Ok(()) => Error::new(ErrorCode::ShuttingDown, format!("this member of the {name} group was shut down")),
                 Err(reason) => {
-                    tracing::error!(group = name, %reason, "the group's member stops");
+                    tracing::error!(group = name, error = %reason, "stopping this Raft member after a fatal error");
                     if reason.is_damage()
                         && let Err(error) = damage::note(&*disk, &folder, &reason.to_string())
                     {
-                        tracing::error!(group = name, %error, "the damage could not be noted for the next start");
+                        tracing::error!(group = name, %error, "failed to write the corruption marker");
                     }
-                    Error::new(ErrorCode::Unavailable, format!("the {name} group's member stopped: {reason}"))
+                    Error::new(ErrorCode::Unavailable, format!("this member of the {name} group has stopped: {reason}"))
                 }
             };
             shut.with(&error);
             member.fail_all(&error);
-            // The store is closed before anybody is told.
+            // Close the store before `close` returns to its caller.
             drop(member);
             let _nobody_waits = ended.send(result.map_err(|_| error));
         };

@@ -1,4 +1,4 @@
-//! Puts a member together from what lies in its folder.
+//! Opens a member from the files in its directory.
 
 use std::sync::Arc;
 
@@ -21,10 +21,10 @@ use crate::executor::Executor;
 use crate::log_store::{Identity, LogStore};
 use crate::transport::Transport;
 
-/// Bytes of entries read at a time at start.
+/// How many bytes of log entries are read at a time during startup.
 const READ_BYTES: usize = 4 << 20;
 
-/// Refuses whoever comes after the thread has ended, however it ended.
+/// Closes the inbox when the member's thread ends, even by a panic, so that later requests fail instead of hanging.
 pub(super) struct ShutOnDrop<C> {
     pub name: &'static str,
     pub inbox: Arc<Inbox<C>>,
@@ -43,12 +43,12 @@ impl<C> Drop for ShutOnDrop<C> {
         self.standing.end();
         self.inbox.shut(&Error::new(
             ErrorCode::Unavailable,
-            format!("the {} group's member stopped: its thread panicked", self.name),
+            format!("this member of the {} group has stopped: its thread panicked", self.name),
         ));
     }
 }
 
-/// Opens a member and, where it is the sole voter, has it lead and apply everything.
+/// Opens a member. A sole voter also becomes the leader and applies its whole log.
 pub(super) fn open<E: Executor>(
     config: GroupConfig,
     env: &Env,
@@ -60,9 +60,9 @@ pub(super) fn open<E: Executor>(
 ) -> Result<Member<E>, StopReason> {
     let tables: Vec<_> = config.tables.iter().copied().chain(GROUP_TABLES).collect();
     let folders = Folders::new(env.disk.clone(), config.folder.clone());
-    // ORDER: before anything is read, since reading the log may cut its tail.
+    // ORDER: take the lock before reading anything, because opening the log may truncate its tail.
     let lock = folders.prepare()?;
-    // Where the disk is full, opening may need what is kept back.
+    // On a full disk, opening may need the reserved space.
     let mut reserve = Reserve::new(env.disk.clone(), config.folder.clone(), config.reserve_bytes);
     reserve.look(env.clock.boot(), || config.reserve_bytes);
     let identity = Identity { group: config.group, member: config.member };
@@ -77,7 +77,7 @@ pub(super) fn open<E: Executor>(
 
     let mark = match folders.latest()? {
         Some(snapshot) if snapshot.index() >= log.previous().index => snapshot.mark(),
-        // As long as the log is whole, no snapshot is needed; otherwise what the store holds now is as good as one.
+        // A log that was never compacted needs no snapshot. Otherwise, the store's current state serves as one.
         _ if log.previous() == EntryId::ZERO => Position::beginning(config.founder).mark(),
         _ => position.mark(),
     };
@@ -117,14 +117,15 @@ pub(super) fn open<E: Executor>(
         _lock: lock,
     });
     let started = env.clock.boot();
-    // A sole voter needs two turns to be elected; its first entry is applied in the last.
+    // One iteration is enough for a sole voter to win the election and apply its first entry.
     member.turn(Arrived::default())?;
     let ms = env.clock.boot().saturating_sub(started).as_millis() as u64;
-    tracing::info!(group = config.name, entries = replay, ms, "replayed the log");
+    tracing::info!(group = config.name, entries = replay, ms, "replayed the Raft log");
     Ok(member)
 }
 
-/// Gives the protocol the commit marks of the last run. A sole voter has nobody to get lost entries from.
+/// Passes the commit marks of the last run to the Raft core. Fails if a sole voter lacks committed entries, because no
+/// other member can supply them.
 fn guard_against_rollback(config: &GroupConfig, env: &Env, raft: &mut Raft) -> Result<(), StopReason> {
     let folder = config.folder.clone();
     let failed = |source| StopReason::Disk { attempted: "read the commit marks in", path: folder.clone(), source };
@@ -134,13 +135,16 @@ fn guard_against_rollback(config: &GroupConfig, env: &Env, raft: &mut Raft) -> R
         if raft.members().is_sole_voter(config.member) {
             return Err(StopReason::LogBehind { folder, last, committed });
         }
-        tracing::warn!(group = config.name, %last, %committed, "the log lacks committed entries; waiting for a leader");
+        tracing::warn!(
+            group = config.name, %last, %committed,
+            "the Raft log lacks committed entries; waiting for a leader to resend them"
+        );
     }
     raft.await_reports(marks.applied, marks.others);
     Ok(())
 }
 
-/// Opens the log, or makes it where the member is new.
+/// Opens the log, or creates it if the member is new.
 fn open_log(
     config: &GroupConfig,
     env: &Env,
@@ -166,12 +170,12 @@ fn open_log(
         return Err(missing(EntryId::ZERO));
     }
     let log = LogStore::create(disk, rng, &folder, identity, config.limits.log, EntryId::ZERO)?;
-    // ORDER: before it holds anything.
+    // ORDER: write the `BEGUN` marker before the log contains any vote or entry.
     folders.begin()?;
     Ok(log)
 }
 
-/// Opens the store, or goes back to a snapshot where it is missing or behind what the log can replay.
+/// Opens the store. Restores it from a snapshot if it is missing or too old for the log to replay.
 fn open_store(
     config: &GroupConfig,
     folders: &Folders,
@@ -189,7 +193,10 @@ fn open_store(
     }
     match folders.latest()? {
         Some(snapshot) if snapshot.index() >= cut.index => {
-            tracing::warn!(group = config.name, %applied, snapshot = %snapshot.last, "the store is missing or behind its log; going back to a snapshot");
+            tracing::warn!(
+                group = config.name, %applied, snapshot = %snapshot.last,
+                "the store is missing or behind the Raft log; restoring it from a snapshot"
+            );
             folders.restore(&snapshot)?;
             folders.remove_older_stores()?;
             open()

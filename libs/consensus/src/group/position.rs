@@ -1,4 +1,4 @@
-//! How far a store is: one row, written with every batch that is applied.
+//! The position of a store in the log. It is stored in one row, which is written with every applied batch.
 
 use bytes::Bytes;
 use ozone_kvstore::{Batch, Error, Read, Result, Table, TableOptions};
@@ -6,30 +6,30 @@ use prost::Message;
 
 use crate::core::{EntryId, Index, MemberId, Membership, SnapshotMark};
 
-/// Holds the position.
+/// The table that contains the position row.
 pub(super) const TABLE: Table = Table("raft");
 const KEY: &[u8] = b"applied";
-/// The layout with which groups begin.
+/// The layout version with which every group starts.
 pub const FIRST_LAYOUT: u32 = 1;
 
-/// The tables that a group keeps in its store besides the role's own.
+/// The tables that a group keeps in its store in addition to the role's tables.
 pub const GROUP_TABLES: [(Table, TableOptions); 2] =
     [(TABLE, TableOptions::Rows), (super::sessions::TABLE, TableOptions::Rows)];
 
-/// How far a store is.
+/// The last entry that a store has applied, and the group's state after that entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Position {
-    /// The last entry whose effects are in it.
+    /// The last applied entry.
     pub last: EntryId,
     /// The membership after that entry.
     pub members: Membership,
-    /// Number of the last command.
+    /// The sequence number of the last command.
     pub sequence: u64,
-    /// UTC milliseconds of its stamp.
+    /// The time of the last command's stamp, in UTC milliseconds.
     pub now_ms: u64,
-    /// Digest of all entries applied.
+    /// The digest of all applied entries.
     pub digest: u64,
-    /// Version of the formats that rows may have.
+    /// The layout version, which limits the formats that rows may have.
     pub layout: u32,
 }
 
@@ -52,18 +52,19 @@ pub(crate) struct PositionRow {
 }
 
 impl Position {
-    /// That of an empty store of a group founded by `founder` alone. Every group begins with the first layout, so that all members begin alike.
+    /// Returns the position of an empty store, with `founder` as the only voter. It always has the first layout
+    /// version, so that all members start from the same state regardless of their build.
     pub fn beginning(founder: MemberId) -> Self {
         let members = Membership::single(founder);
         Self { last: EntryId::ZERO, members, sequence: 0, now_ms: 0, digest: 0, layout: FIRST_LAYOUT }
     }
 
-    /// Reads a store's; `None` where nothing was applied yet.
+    /// Reads a store's position. Returns `None` if nothing has been applied yet.
     pub fn read(store: &dyn Read) -> Result<Option<Self>> {
         store.get(TABLE, KEY)?.map(|bytes| Self::decode(bytes).map_err(corrupt)).transpose()
     }
 
-    /// Adds the row to what is applied.
+    /// Adds the position row to `batch`.
     pub fn write(&self, batch: &mut Batch) {
         batch.put(TABLE, KEY, self.encode());
     }
@@ -93,7 +94,7 @@ impl Position {
         })
     }
 
-    /// As a place up to which the log is not needed.
+    /// Returns the position as a snapshot mark, up to which the log can be compacted.
     pub fn mark(&self) -> SnapshotMark {
         SnapshotMark { last: self.last, members: self.members.clone() }
     }

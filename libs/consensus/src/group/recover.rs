@@ -1,4 +1,4 @@
-//! Disaster recovery: makes a stopped member the only voter of its group, with the entries that it has.
+//! Disaster recovery: makes a stopped member the only voter of its group, keeping the entries in its log.
 
 use ozone_common::env::Env;
 
@@ -8,7 +8,7 @@ use super::{GroupConfig, StopReason};
 use crate::core::{Entry, EntryId, HardState, Membership, Payload};
 use crate::log_store::{Identity, LogStore};
 
-/// Appends a membership that contains only this member to its log. Returns the last entry before that.
+/// Appends a membership entry that contains only this member to its log. Returns the ID of the preceding entry.
 pub(crate) fn make_sole_voter(config: &GroupConfig, env: &Env) -> Result<EntryId, StopReason> {
     let folders = Folders::new(env.disk.clone(), config.folder.clone());
     let _lock = folders.prepare()?;

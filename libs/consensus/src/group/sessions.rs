@@ -1,15 +1,18 @@
-//! What the leader knows of callers' sessions, so that a call has effect once.
+//! The leader's table of client sessions, which makes each call take effect at most once.
 //!
 //! ```text
-//!  table "retry":  client (16 bytes) ‖ slot (2 bytes) → sequence, answer      ""  → births up to which sessions were expired
+//!  table "retry":  client (16 bytes) ‖ slot (2 bytes) → sequence, reply
+//!                  ""                                 → latest creation time of an evicted session
 //! ```
-//! - The answer of a call that changed rows is a row of the same batch. A repeat of the call finds it. A call without rows had no
-//!   effect and leaves nothing: a repeat is executed.
-//! - A slot whose call was answered (its sequence is below the session's lowest unanswered) is taken by a later call, so a session has as many
-//!   rows as calls were ever in flight at once, and none is deleted before the session ends.
-//! - Sessions are bounded. The one that was silent longest is expired for a new one; its rows go. That its calls are never executed
-//!   afterwards rests on births: a client id carries the time at which it was made, the latest birth among expired sessions is kept, and
-//!   an unknown session born no later is refused.
+//! - If a call changes rows, its reply is stored as a row of the same batch, where a retry finds it. A call that
+//!   changes no rows stores nothing, so its retry is executed again.
+//! - Once the client has received a reply (its sequence number is below `lowest_unanswered`), a later call reuses the
+//!   slot. A session therefore has as many rows as it ever had calls in flight, and its rows are deleted only when it
+//!   is evicted.
+//! - The number of sessions is limited. To admit a new session, the leader evicts the one that has been idle longest.
+//!   The calls of an evicted session must never be executed again. Each client ID therefore contains its creation time,
+//!   the table stores the latest creation time of any evicted session, and an unknown session that was created no later
+//!   than that is rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -23,29 +26,29 @@ use prost::Message;
 
 use crate::call::Call;
 
-/// Holds the answers.
+/// The table that stores the replies.
 pub(super) const TABLE: Table = Table("retry");
 const EXPIRED_KEY: &[u8] = b"";
 
-/// LIMIT: sessions with answers.
+/// LIMIT: the maximum number of sessions with stored replies.
 pub(super) const SESSIONS_MAX: usize = 128 << 10;
-/// A session is not expired for another's sake before it was silent for so long.
+/// The minimum time for which a session must be idle before it can be evicted.
 const SILENCE_MIN_MS: u64 = 60_000;
-/// How much later than this member's clock a client may be born.
+/// How far a client ID's creation time may be ahead of this member's clock.
 const BIRTH_AHEAD_MAX_MS: u64 = 10 * 60_000;
-/// How exactly the time of a session's last call is kept.
+/// The resolution with which the time of a session's last call is tracked.
 const LAST_RESOLUTION_MS: u64 = 1_000;
 
-const _: () = assert!(SESSION_SPAN_MAX <= u16::MAX as usize, "a slot's number has two bytes");
+const _: () = assert!(SESSION_SPAN_MAX <= u16::MAX as usize, "a slot number must fit in two bytes");
 
-/// What is to be done with a call.
+/// The decision on how to handle a call.
 #[derive(Debug)]
 pub(super) enum Admission {
-    /// Execute it.
+    /// The call is new and must be executed.
     New,
-    /// It was executed: the answer is in the row of this key.
+    /// The call was already executed, and its reply is in the row with this key.
     Repeat(Bytes),
-    /// Neither.
+    /// The call is rejected with this error.
     Refuse(Error),
 }
 
@@ -77,14 +80,14 @@ struct ErrorRow {
 struct Session {
     lowest_unanswered: u64,
     last_ms: u64,
-    /// Slots by the sequence whose answer they hold.
+    /// The slot of each stored reply, by the call's sequence number.
     answers: BTreeMap<u64, u16>,
     free: Vec<u16>,
     slots: u16,
 }
 
 impl Session {
-    /// Calls below are answered: their slots may be taken.
+    /// Frees the slots of the calls below `lowest`, whose replies the client has received.
     fn forget_below(&mut self, lowest: u64) {
         self.lowest_unanswered = self.lowest_unanswered.max(lowest);
         while let Some(entry) = self.answers.first_entry()
@@ -95,21 +98,21 @@ impl Session {
     }
 }
 
-/// See the module.
+/// The in-memory index of the session table.
 #[derive(Debug)]
 pub(super) struct Sessions {
     sessions: BTreeMap<ClientId, Session>,
-    /// (last call, session), to find the one that is silent longest.
+    /// The sessions ordered by the time of their last call, to find the one that has been idle longest.
     by_silence: BTreeSet<(u64, ClientId)>,
-    /// The latest birth of an expired session.
+    /// The latest creation time of an evicted session. Unknown sessions created up to this time are rejected.
     expired_births_ms: u64,
-    /// `expired_births_ms` was lowered, and its row is yet to be written.
+    /// Whether `eviction_cutoff_ms` has changed since its row was last written.
     births_unsaved: bool,
     sessions_max: usize,
 }
 
 impl Sessions {
-    /// Reads them from the applied rows.
+    /// Loads the sessions from the applied rows.
     pub fn load(store: &dyn Read, sessions_max: usize) -> ozone_kvstore::Result<Self> {
         let mut all = Self {
             sessions: BTreeMap::new(),
@@ -121,11 +124,11 @@ impl Sessions {
         for row in store.scan(TABLE, Bound::Unbounded, Bound::Unbounded, Direction::Forward)? {
             let (key, value) = row?;
             if key.is_empty() {
-                let births = value[..].try_into().map_err(|_| corrupt("the births of expired sessions"))?;
+                let births = value[..].try_into().map_err(|_| corrupt("invalid eviction cutoff time"))?;
                 all.expired_births_ms = u64::from_be_bytes(births);
                 continue;
             }
-            let (client, slot) = split(&key).ok_or_else(|| corrupt("the key of an answer"))?;
+            let (client, slot) = split(&key).ok_or_else(|| corrupt("invalid key of a stored reply"))?;
             let answer = AnswerRow::decode(value).map_err(|error| corrupt(&error.to_string()))?;
             let session = all.sessions.entry(client).or_default();
             session.slots = session.slots.max(slot + 1);
@@ -140,7 +143,7 @@ impl Sessions {
         Ok(all)
     }
 
-    /// Moves times that a wrong clock left in the future back to `now_ms`; they would keep all new sessions out.
+    /// Resets times that a wrong clock left in the future to `now_ms`, because they would lock out all new sessions.
     pub fn rewind(&mut self, now_ms: u64) {
         if self.expired_births_ms > now_ms {
             (self.expired_births_ms, self.births_unsaved) = (now_ms, true);
@@ -152,12 +155,12 @@ impl Sessions {
         }
     }
 
-    /// Sessions with answers.
+    /// Returns the number of sessions with stored replies.
     pub fn len(&self) -> usize {
         self.sessions.len()
     }
 
-    /// What is to be done with a call.
+    /// Decides whether a call is new, a duplicate or must be rejected.
     pub fn admit(&mut self, call: &Call, now_ms: u64) -> Admission {
         let Some(session) = self.sessions.get_mut(&call.client) else {
             return self.admit_unknown(call.client, now_ms).map_or_else(Admission::Refuse, |()| Admission::New);
@@ -168,14 +171,14 @@ impl Sessions {
         }
         if call.sequence < session.lowest_unanswered {
             let text = format!(
-                "call {} of a session was answered before: its lowest unanswered call is {}",
+                "call {} of this session has already completed: the lowest outstanding call is {}",
                 call.sequence, session.lowest_unanswered
             );
             return Admission::Refuse(Error::invalid(text));
         }
         if session.answers.len() >= SESSION_SPAN_MAX {
             let text = format!(
-                "{SESSION_SPAN_MAX} answers of a session are kept already, from its first unanswered call on; there may be no more"
+                "too many calls since this session's oldest outstanding call: the maximum is {SESSION_SPAN_MAX}"
             );
             return Admission::Refuse(Error::new(ErrorCode::Overloaded, text));
         }
@@ -184,31 +187,32 @@ impl Sessions {
 
     fn admit_unknown(&self, client: ClientId, now_ms: u64) -> Result<(), Error> {
         let Some(born_ms) = client.born_ms() else {
-            return Err(Error::invalid("the client's id does not carry the time of its birth"));
+            return Err(Error::invalid("invalid client ID: it contains no creation time"));
         };
         if born_ms > now_ms + BIRTH_AHEAD_MAX_MS {
-            let text = format!("the client's clock is {} ms ahead", born_ms - now_ms);
+            let text =
+                format!("the client's clock is {} ms ahead of the server's; synchronize the clocks", born_ms - now_ms);
             return Err(Error::invalid(text));
         }
         if born_ms <= self.expired_births_ms {
             return Err(Error::new(
                 ErrorCode::SessionExpired,
-                "the session is not known, and sessions as old as it were expired",
+                "the session has expired: it is unknown, and sessions of its age have been evicted; open a new session",
             ));
         }
         let silent = self.by_silence.first().map(|(last_ms, _)| now_ms.saturating_sub(*last_ms));
         if self.sessions.len() >= self.sessions_max && silent.is_some_and(|silent| silent < SILENCE_MIN_MS) {
-            let text = format!("{} sessions are kept, and all of them are in use", self.sessions_max);
+            let text = format!("too many active sessions: the maximum is {}; retry later", self.sessions_max);
             return Err(Error::new(ErrorCode::Overloaded, text));
         }
         Ok(())
     }
 
-    /// Keeps the answer of a call that was admitted as new, in the batch of its rows.
+    /// Stores the reply of a call that was admitted as new, in the same batch as the call's rows.
     pub fn record(&mut self, call: &Call, now_ms: u64, reply: &Result<Bytes, Error>, batch: &mut Batch) {
         if !self.sessions.contains_key(&call.client) {
             self.expire_for_one_more(now_ms, batch);
-            // A client whose clock is ahead is not evicted before its birth has passed.
+            // If the client's clock is ahead, the session must not be evicted before its creation time has passed.
             let last_ms = now_ms.max(call.client.born_ms().unwrap_or(0));
             self.by_silence.insert((last_ms, call.client));
             self.sessions.insert(call.client, Session { last_ms, ..Session::default() });
@@ -247,7 +251,9 @@ impl Sessions {
         batch.put(TABLE, key(call.client, slot), row.encode_to_vec());
     }
 
-    /// ORDER: in the batch that lets a new session in, so that both are known or neither is.
+    /// Evicts sessions until one more fits.
+    ///
+    /// ORDER: `batch` must be the batch that adds the new session, so that the eviction and the addition are atomic.
     fn expire_for_one_more(&mut self, now_ms: u64, batch: &mut Batch) {
         while self.sessions.len() >= self.sessions_max
             && let Some((_, client)) = self.by_silence.pop_first()
@@ -256,7 +262,8 @@ impl Sessions {
             for slot in 0..slots {
                 batch.delete(TABLE, key(client, slot));
             }
-            // A birth far in the future is refused anyway, and as the mark it would refuse all new sessions.
+            // A creation time far in the future is rejected anyway, and as the cutoff it would lock out all new
+            // sessions.
             let born_ms = client.born_ms().filter(|born_ms| *born_ms <= now_ms + BIRTH_AHEAD_MAX_MS);
             self.expired_births_ms = self.expired_births_ms.max(born_ms.unwrap_or(0));
             self.births_unsaved = true;
@@ -264,9 +271,9 @@ impl Sessions {
     }
 }
 
-/// The answer in a row that [`Admission::Repeat`] named.
+/// Reads the stored reply from the row that [`Admission::Duplicate`] names.
 pub(super) fn answer(view: &dyn Read, key: &[u8]) -> ozone_kvstore::Result<Result<Bytes, Error>> {
-    let row = view.get(TABLE, key)?.ok_or_else(|| corrupt("the answer of a call is gone"))?;
+    let row = view.get(TABLE, key)?.ok_or_else(|| corrupt("the stored reply of a call is missing"))?;
     let row = AnswerRow::decode(row).map_err(|error| corrupt(&error.to_string()))?;
     Ok(match row.error {
         None => Ok(row.response),

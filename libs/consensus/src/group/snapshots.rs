@@ -1,20 +1,23 @@
-//! A group's folders: log, store, snapshots; taking snapshots, going back to one, and putting another member's in the place of the state.
+//! Manages a group's directories: takes snapshots, restores the store from one, and installs a snapshot fetched from
+//! another member.
 //!
 //! ```text
-//!  BEGUN                 there was a log once: without one, votes and entries that others count on are lost
-//!  log/                  files of the log
-//!  store, store.1, …     the state in use is the last; a new name each time, since readers may still have the one before open
-//!  store.new             a copy of a snapshot that is to become the store
-//!  snapshots/00…index/   a checkpoint of the store, with META: a place in the log up to which everything is in it
-//!  snapshots/new         one that is being written
-//!  snapshots/from-…/     one that is being fetched from that member
-//!  snapshots/fetched/    one that was, to be installed
+//!  BEGUN                 marks that a log existed; if the log is missing, votes and acknowledged entries are lost
+//!  log/                  the log's files
+//!  store, store.1, …     the last one is in use; each has a new name because readers may still use the previous one
+//!  store.new             a copy of a snapshot that is about to become the store
+//!  snapshots/00…index/   a checkpoint of the store, with META: the log position up to which it is complete
+//!  snapshots/new         a snapshot that is being written
+//!  snapshots/from-…/     a snapshot that is being fetched from that member
+//!  snapshots/fetched/    a fetched snapshot that is waiting to be installed
 //! ```
-//! Numbered names and `fetched` are whole: they were synced before they were renamed. A snapshot may hold effects of entries after its place, since the
-//! store goes on while it is written; its own position row says exactly how far it is. A fetched one's place is exact.
+//! Numbered snapshots and `fetched` are complete, because they are synced before they are renamed. A local snapshot may
+//! contain effects of entries after the position in its META, because the store keeps changing while the snapshot is
+//! written. The position row inside the snapshot is exact, and so is the META of a fetched snapshot.
 //!
-//! Installing is one durable step: the log is emptied and begins after the snapshot's place. Before it a start finds the old state and forgets what was
-//! fetched; after it the log names the snapshot, which then becomes this member's own, and the store is made from it.
+//! Installing a snapshot takes one durable step: resetting the log to start after the snapshot's position. A restart
+//! before that step uses the old state and discards the fetched snapshot. A restart after it adopts the snapshot and
+//! restores the store from it.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -36,27 +39,27 @@ const NEW: &str = "new";
 const FETCHED: &str = "fetched";
 const FROM: &str = "from-";
 const STORE: &str = "store";
-/// See the module.
+/// The marker file that records that this member has had a log.
 pub(super) const BEGUN: &str = "BEGUN";
 
-/// Whether a store never changes a file of this name: a table's or blob's.
+/// Returns whether a store file with this name is immutable, which is true of SST and blob files.
 pub(crate) fn is_unchanging(name: &str) -> bool {
     name.ends_with(".sst") || name.ends_with(".blob")
 }
 
-/// Files are copied in pieces of so many bytes.
+/// The size of the buffer with which files are copied.
 const COPY_BYTES: usize = 1 << 20;
 
-/// Where a group's files are.
+/// The directories that contain a group's files.
 #[derive(Clone)]
 pub(super) struct Folders {
     disk: Arc<dyn Disk>,
     folder: PathBuf,
 }
 
-/// What came of taking a snapshot.
+/// The outcome of taking a snapshot.
 pub(super) struct Taken {
-    /// Up to here everything is in it, and durable in the store.
+    /// The position up to which the snapshot is complete and the store is durable.
     pub position: Position,
     pub result: Result<(), StopReason>,
 }
@@ -66,7 +69,7 @@ impl Folders {
         Self { disk, folder }
     }
 
-    /// The folder of them all.
+    /// Returns the group's root directory.
     pub fn path(&self) -> &Path {
         &self.folder
     }
@@ -75,12 +78,12 @@ impl Folders {
         self.folder.join("log")
     }
 
-    /// Whether there was a log once.
+    /// Returns whether this member has ever had a log.
     pub fn has_begun(&self) -> bool {
         self.disk.exists(&self.folder.join(BEGUN))
     }
 
-    /// There is a log.
+    /// Records that this member has a log.
     pub fn begin(&self) -> Result<(), StopReason> {
         let path = self.folder.join(BEGUN);
         if self.disk.exists(&path) {
@@ -89,7 +92,7 @@ impl Folders {
         self.disk.write_atomic(&path, b"").map_err(self.failed("write", &path))
     }
 
-    /// The state in use.
+    /// Returns the directory of the store that is in use.
     pub fn store(&self) -> Result<PathBuf, StopReason> {
         Ok(self.generation(self.generations()?.pop().unwrap_or(0)))
     }
@@ -101,7 +104,7 @@ impl Folders {
         }
     }
 
-    /// Numbers of the stores that are there, ascending.
+    /// Returns the generation numbers of the existing stores in ascending order.
     fn generations(&self) -> Result<Vec<u64>, StopReason> {
         let names = self.disk.list(&self.folder).map_err(self.failed("list", &self.folder))?;
         let number = |name: String| match name.strip_prefix(STORE)? {
@@ -130,15 +133,16 @@ impl Folders {
         move |source| StopReason::Disk { attempted, path: path.clone(), source }
     }
 
-    /// Takes the folder, makes those in it and removes what was being written when the process ended.
+    /// Locks the group's directory, creates its subdirectories, and removes incomplete or obsolete stores and
+    /// snapshots.
     pub fn prepare(&self) -> Result<FolderLock, StopReason> {
         let snapshots = self.snapshots();
-        self.disk.create_dir_all(&snapshots).map_err(self.failed("make folder", &snapshots))?;
+        self.disk.create_dir_all(&snapshots).map_err(self.failed("create directory", &snapshots))?;
         let lock = self.disk.lock(&self.folder).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => StopReason::InUse { folder: self.folder.clone() },
-            _ => self.failed("lock folder", &self.folder)(error),
+            _ => self.failed("lock directory", &self.folder)(error),
         })?;
-        self.disk.sync_dir(&self.folder).map_err(self.failed("sync folder", &self.folder))?;
+        self.disk.sync_dir(&self.folder).map_err(self.failed("sync directory", &self.folder))?;
         for path in [snapshots.join(NEW), self.store_new()] {
             self.remove(&path)?;
         }
@@ -147,14 +151,15 @@ impl Folders {
         Ok(lock)
     }
 
-    /// Removes all stores but the one in use; nobody may have them open.
+    /// Removes all stores except the one in use. The removed stores must not be open.
     pub fn remove_older_stores(&self) -> Result<(), StopReason> {
         let mut stores = self.generations()?;
         stores.pop();
         stores.into_iter().try_for_each(|number| self.remove(&self.generation(number)))
     }
 
-    /// Makes a fetched snapshot this member's own where the log begins after it: its installation was interrupted. Otherwise it is forgotten.
+    /// Adopts the fetched snapshot if the log starts right after it, which means that its installation has begun.
+    /// Otherwise, discards the snapshot.
     pub fn finish_install(&self, begins_after: EntryId) -> Result<(), StopReason> {
         let fetched = self.snapshots().join(FETCHED);
         if !self.disk.exists(&fetched) {
@@ -164,20 +169,21 @@ impl Folders {
         if position.last == begins_after { self.adopt(&position) } else { self.remove(&fetched) }
     }
 
-    /// Makes the fetched snapshot this member's own.
+    /// Makes the fetched snapshot this member's latest snapshot.
     fn adopt(&self, position: &Position) -> Result<(), StopReason> {
         let (fetched, folder) = (self.snapshots().join(FETCHED), self.snapshots());
-        self.disk.rename(&fetched, &self.snapshot(position)).map_err(self.failed("name snapshot", &fetched))?;
-        self.disk.sync_dir(&folder).map_err(self.failed("sync folder", &folder))?;
+        self.disk.rename(&fetched, &self.snapshot(position)).map_err(self.failed("rename snapshot", &fetched))?;
+        self.disk.sync_dir(&folder).map_err(self.failed("sync directory", &folder))?;
         self.remove_older()
     }
 
-    /// Throws the fetched snapshot away: it is not wanted any more.
+    /// Discards the fetched snapshot because it is no longer needed.
     pub fn forget_fetched(&self) -> Result<(), StopReason> {
         self.remove(&self.snapshots().join(FETCHED))
     }
 
-    /// Removes what interrupted fetches left, but for the folder `kept`. Not to be called while one is under way.
+    /// Removes the directories of interrupted fetches, except for `keep`. Must not be called while a fetch is in
+    /// progress.
     pub fn forget_partial(&self, kept: Option<&str>) -> Result<(), StopReason> {
         let folder = self.snapshots();
         for name in self.disk.list(&folder).map_err(self.failed("list", &folder))? {
@@ -188,17 +194,18 @@ impl Folders {
         Ok(())
     }
 
-    /// Where a snapshot of `member` is fetched to: perhaps some of it is there from before. Those of others go.
+    /// Returns the directory into which a snapshot of `member` is fetched. It may contain files from an earlier
+    /// attempt. Partial fetches from other members are removed.
     pub fn fetch_folder(&self, member: MemberId) -> Result<PathBuf, StopReason> {
         let (folder, name) = (self.snapshots(), format!("{FROM}{:016x}", member.0));
         self.forget_partial(Some(&name))?;
         let path = folder.join(name);
-        self.disk.create_dir_all(&path).map_err(self.failed("make folder", &path))?;
+        self.disk.create_dir_all(&path).map_err(self.failed("create directory", &path))?;
         Ok(path)
     }
 
-    /// Takes over what was fetched into `folder`: sees that it opens and how far it is. Nothing of it is in use yet. A folder that does not hold a whole
-    /// snapshot is emptied.
+    /// Verifies that the snapshot fetched into `dir` can be opened, stages it for installation and returns its
+    /// position. Removes `dir` if it does not contain a complete snapshot.
     pub fn take_fetched(
         &self,
         folder: &Path,
@@ -209,35 +216,35 @@ impl Folders {
             let store = open(folder)?;
             let position = Position::read(&*store)?;
             store.flush()?;
-            let detail = || "its store has no position".to_owned();
+            let detail = || "the store has no position row".to_owned();
             position.ok_or_else(|| StopReason::Snapshot { path: folder.to_path_buf(), detail: detail() })
         };
         let position = opened().inspect_err(|_| {
             if let Err(error) = self.remove(folder) {
-                tracing::warn!(%error, "a snapshot that is of no use stays");
+                tracing::warn!(%error, "failed to remove an unusable fetched snapshot");
             }
         })?;
         self.publish(folder, &position, &self.snapshots().join(FETCHED))?;
         Ok(position)
     }
 
-    /// Gives a snapshot that is whole its place and its name. ORDER: synced, then named.
+    /// Writes the META of a complete snapshot and renames the snapshot to `path`. ORDER: sync first, then rename.
     fn publish(&self, written: &Path, position: &Position, path: &Path) -> Result<(), StopReason> {
         let (meta, folder) = (written.join(META), self.snapshots());
         self.disk.write_atomic(&meta, &encode_meta(position)).map_err(self.failed("write", &meta))?;
         self.remove(path)?;
-        self.disk.rename(written, path).map_err(self.failed("name snapshot", path))?;
-        self.disk.sync_dir(&folder).map_err(self.failed("sync folder", &folder))
+        self.disk.rename(written, path).map_err(self.failed("rename the snapshot to", path))?;
+        self.disk.sync_dir(&folder).map_err(self.failed("sync directory", &folder))
     }
 
-    /// Removes all whole snapshots but the latest.
+    /// Removes all complete snapshots except the latest.
     fn remove_older(&self) -> Result<(), StopReason> {
         let mut names = self.names()?;
         names.pop();
         names.into_iter().try_for_each(|name| self.remove(&self.snapshots().join(name)))
     }
 
-    /// Removes a folder of the group, where it is there.
+    /// Removes one of the group's directories if it exists.
     pub fn remove(&self, path: &Path) -> Result<(), StopReason> {
         if self.disk.exists(path) {
             self.disk.remove_dir_all(path).map_err(self.failed("remove", path))?;
@@ -249,19 +256,19 @@ impl Folders {
         Ok(!self.generations()?.is_empty())
     }
 
-    /// The names of whole snapshots, ascending.
+    /// Returns the names of the complete snapshots in ascending order.
     fn names(&self) -> Result<Vec<String>, StopReason> {
         let folder = self.snapshots();
         let names = self.disk.list(&folder).map_err(self.failed("list", &folder))?;
         Ok(names.into_iter().filter(|name| name.parse::<u64>().is_ok()).collect())
     }
 
-    /// The latest snapshot's place.
+    /// Returns the position of the latest snapshot.
     pub fn latest(&self) -> Result<Option<Position>, StopReason> {
         self.latest_folder()?.map(|folder| self.read_meta(&folder)).transpose()
     }
 
-    /// The latest snapshot.
+    /// Returns the directory of the latest snapshot.
     pub fn latest_folder(&self) -> Result<Option<PathBuf>, StopReason> {
         Ok(self.names()?.pop().map(|name| self.snapshots().join(name)))
     }
@@ -272,18 +279,19 @@ impl Folders {
         decode_meta(&bytes).map_err(|detail| StopReason::Snapshot { path, detail })
     }
 
-    /// Writes a snapshot of a store that has at least `position` applied, and removes older ones. Takes long.
+    /// Writes a snapshot of a store that has applied at least `position`, and removes older snapshots. This can be
+    /// slow.
     pub fn take(&self, store: &dyn Store, position: &Position) -> Result<(), StopReason> {
         let new = self.snapshots().join(NEW);
         self.remove(&new)?;
         store.checkpoint(&new)?;
         self.publish(&new, position, &self.snapshot(position))?;
-        // ORDER: only now.
+        // ORDER: remove the older snapshots only after the new one is durable.
         self.remove_older()
     }
 
-    /// Lets `change` at a copy of a store that is at rest, and keeps it as a fetched snapshot, to be installed. `change` answers how far the copy is then,
-    /// durably. The store itself stays as it is.
+    /// Runs `change` on a copy of an idle store, and stages the copy for installation like a fetched snapshot. `change`
+    /// must make the copy durable and return its new position. The original store is not modified.
     pub fn derive(
         &self,
         store: &dyn Store,
@@ -297,23 +305,24 @@ impl Folders {
         Ok(position)
     }
 
-    /// Makes a copy of a snapshot the state in use. The one before stays, for those who have it open; it goes at the next start at the latest.
+    /// Makes a copy of a snapshot the current store. The previous store stays for readers that still have it open, and
+    /// is removed at the next start at the latest.
     pub fn restore(&self, position: &Position) -> Result<(), StopReason> {
         let next = self.generations()?.pop().map_or(0, |last| last + 1);
         let (from, new, store) = (self.snapshot(position), self.store_new(), self.generation(next));
         self.remove(&new)?;
-        self.disk.create_dir_all(&new).map_err(self.failed("make folder", &new))?;
+        self.disk.create_dir_all(&new).map_err(self.failed("create directory", &new))?;
         for name in self.disk.list(&from).map_err(self.failed("list", &from))? {
             let (from, to) = (from.join(&name), new.join(&name));
             if is_unchanging(&name) {
-                self.disk.link(&from, &to).map_err(self.failed("link from a snapshot", &from))?;
+                self.disk.link(&from, &to).map_err(self.failed("link snapshot file", &from))?;
             } else if name != META {
                 self.copy(&from, &to)?;
             }
         }
-        self.disk.sync_dir(&new).map_err(self.failed("sync folder", &new))?;
-        self.disk.rename(&new, &store).map_err(self.failed("name store", &store))?;
-        self.disk.sync_dir(&self.folder).map_err(self.failed("sync folder", &self.folder))
+        self.disk.sync_dir(&new).map_err(self.failed("sync directory", &new))?;
+        self.disk.rename(&new, &store).map_err(self.failed("rename the store to", &store))?;
+        self.disk.sync_dir(&self.folder).map_err(self.failed("sync directory", &self.folder))
     }
 
     fn copy(&self, from: &Path, to: &Path) -> Result<(), StopReason> {
@@ -330,11 +339,11 @@ impl Folders {
                 offset += count as u64;
             }
         };
-        copy().map_err(self.failed("copy from a snapshot", from))
+        copy().map_err(self.failed("copy snapshot file", from))
     }
 }
 
-// META: magic, version, CRC32C of the rest, the position row.
+// META consists of the magic, the version, the CRC32C of the position row, and the position row.
 fn encode_meta(position: &Position) -> Vec<u8> {
     let row = position.encode();
     let mut out = META_MAGIC.to_vec();
@@ -345,14 +354,18 @@ fn encode_meta(position: &Position) -> Vec<u8> {
 }
 
 fn decode_meta(bytes: &[u8]) -> Result<Position, String> {
-    let mut rest = bytes.strip_prefix(META_MAGIC).ok_or("it does not begin as the description of a snapshot does")?;
+    let mut rest = bytes.strip_prefix(META_MAGIC).ok_or("the metadata has an invalid magic number")?;
     match rest.try_get_u8() {
         Ok(META_VERSION) => {}
-        version => return Err(format!("its version is {version:?}; this build reads version {META_VERSION}")),
+        version => {
+            return Err(format!(
+                "unsupported metadata version {version:?}; this build supports version {META_VERSION}"
+            ));
+        }
     }
-    let checksum = rest.try_get_u32().map_err(|_| "it ends in its checksum")?;
+    let checksum = rest.try_get_u32().map_err(|_| "the metadata is truncated")?;
     if checksum != crc32c(rest) {
-        return Err("its checksum is wrong".into());
+        return Err("checksum mismatch in the metadata".into());
     }
     Position::decode(Bytes::copy_from_slice(rest))
 }
@@ -371,7 +384,7 @@ mod tests {
         let part = folders.fetch_folder(MemberId(1)).unwrap().join("000007.sst");
         disk.write_atomic(&part, b"rows").unwrap();
         folders.fetch_folder(MemberId(1)).unwrap();
-        assert!(disk.exists(&part), "the same member's is gone on with");
+        assert!(disk.exists(&part), "a fetch from the same member is resumed");
         folders.fetch_folder(MemberId(2)).unwrap();
         assert!(!disk.exists(&part));
         folders.forget_partial(None).unwrap();

@@ -1,4 +1,4 @@
-//! How a member stands, for everybody to look at without asking its thread.
+//! The state that a member's thread publishes, so that handles can read it without a round trip to the thread.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::time::{GroupTime, Reading};
 use crate::call::GroupState;
 use crate::core::{Index, Raft};
 
-/// See the module.
+/// A member's published Raft state, leader lease, time and problems.
 #[derive(Debug, Default)]
 pub(super) struct Standing {
     term: AtomicU64,
@@ -21,19 +21,19 @@ pub(super) struct Standing {
     voter: AtomicBool,
     voters: AtomicU32,
     leads_alone: AtomicBool,
-    /// Boot time in microseconds until which reads need not ask the member; 0 = they do.
+    /// The boot time in microseconds at which the leader lease expires, or 0 if there is no lease.
     lease_us: AtomicU64,
     /// The offsets of the group's date and expiry time from the boot clock.
     date: AtomicI64,
     expiry: AtomicI64,
     latest_ms: AtomicU64,
     problems: Mutex<Problems>,
-    /// Told once the term, the leading or the number of voters is another.
+    /// Notified when the term, this member's leadership or the number of voters changes.
     pub changed: watch::Sender<()>,
 }
 
 impl Standing {
-    /// Sets it; says whether anything but the applied index changed.
+    /// Publishes the Raft state. Returns whether the term, this member's leadership or the number of voters changed.
     pub fn set(&self, raft: &Raft, applied: Index, leader: bool) -> bool {
         let (term, members, own) = (raft.term(), raft.members(), raft.id());
         self.led.store(raft.leader().is_some(), Ordering::Release);
@@ -47,12 +47,15 @@ impl Standing {
         self.changed.send_if_modified(|()| term_changed || voters_changed || leader_changed)
     }
 
-    /// Until when nobody else can lead, by this member's clock. ORDER: to be told before the messages go out that end it.
+    /// Publishes the boot time until which no other member can become the leader.
+    ///
+    /// ORDER: call this before sending any message that ends the lease.
     pub fn set_lease(&self, until: Option<Duration>) {
         self.lease_us.store(until.map_or(0, |until| until.as_micros() as u64), Ordering::SeqCst);
     }
 
-    /// Whether this member leads and nobody else can at `now`: then what was answered is applied here, and nobody else can have answered.
+    /// Returns whether this member holds the leader lease at `now`. If so, every acknowledged command is applied here,
+    /// because no other member can have acknowledged one.
     pub fn has_lease(&self, now: Duration) -> bool {
         (now.as_micros() as u64) < self.lease_us.load(Ordering::SeqCst)
     }
@@ -77,7 +80,7 @@ impl Standing {
         self.problems.lock().clone()
     }
 
-    /// Nothing is led any more.
+    /// Publishes that the member has stopped and therefore has no leader and no lease.
     pub fn end(&self) {
         self.set_lease(None);
         self.leads_alone.store(false, Ordering::Release);
@@ -86,7 +89,8 @@ impl Standing {
         self.changed.send_replace(());
     }
 
-    /// Whether this member alone makes up the quorum: then what was answered is applied here, and nobody else can have answered.
+    /// Returns whether this member is the leader and the only voter. If so, every acknowledged command is applied here,
+    /// because no other member can have acknowledged one.
     pub fn leads_alone(&self) -> bool {
         self.leads_alone.load(Ordering::Acquire)
     }

@@ -1,4 +1,4 @@
-//! A member's view of its group's health and time, and how it is put into words for admins.
+//! A member's view of its group's health and time, and the messages that describe problems to admins.
 
 use ozone_common::time::Utc;
 
@@ -7,20 +7,20 @@ use super::time::{GroupTime, TimeState};
 use crate::call::{GroupMembers, GroupState};
 use crate::core::{EntryId, MemberId, Report};
 
-/// A group as one of its members sees it. It needs no quorum.
+/// The status of a group as one of its members sees it. It is available without a quorum.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GroupStatus {
-    /// The member that answers.
+    /// The ID of the responding member.
     pub id: MemberId,
     /// The membership and the leader.
     pub group: GroupMembers,
-    /// The answering member's log.
+    /// The state of the responding member's log.
     pub report: Report,
     /// The latest entry that another member is known to have committed.
     pub floor: EntryId,
     /// The health of each member, in the order of `group.members`.
     pub health: Vec<MemberHealth>,
-    /// The answering member's wall clock, in UTC milliseconds.
+    /// The responding member's wall clock, in UTC milliseconds.
     pub clock_ms: u64,
     /// The group's time.
     pub time: GroupTime,
@@ -31,36 +31,36 @@ pub struct GroupStatus {
 /// The health of one member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberHealth {
-    /// Whether it takes part.
+    /// Whether the member is healthy, lagging or unreachable.
     pub health: Health,
-    /// Why the last request to it failed.
+    /// Why the last request to the member failed.
     pub failure: Option<String>,
-    /// The index that it last reported as applied.
+    /// The applied index that the member last reported.
     pub applied: Option<u64>,
-    /// How far its clock is ahead of the group's date, in milliseconds.
+    /// How far the member's clock is ahead of the group's date, in milliseconds.
     pub clock_ahead_ms: Option<i64>,
 }
 
-/// Sentences about a member and its group, each with the cause and the next step.
+/// Messages that describe the problems of a member and its group, each with the cause and the next step.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Problems {
-    /// Why this member cannot serve.
+    /// The problems that prevent this member from serving requests.
     pub obstacles: Vec<String>,
-    /// What needs an admin's attention although this member serves.
+    /// The problems that need an admin's attention but do not prevent this member from serving requests.
     pub warnings: Vec<String>,
 }
 
 impl Problems {
-    /// Returns why a member in this state is not ready; nothing if it is.
+    /// Returns the reasons why a member in this state is not ready, or an empty list if it is ready.
     pub fn reasons(self, state: GroupState) -> Vec<String> {
-        // These sentences may be a second old, and a leader is ready at once.
+        // The messages may be one second old, so ignore them if the member has become the leader since.
         let details = self.obstacles.into_iter().filter(|_| !state.leader);
         state.obstacle().map(str::to_owned).into_iter().chain(details).collect()
     }
 }
 
 impl GroupStatus {
-    /// Returns what is wrong. `role` is the group's name in commands, such as `om`.
+    /// Returns the current problems. `role` is the group's name on the command line, such as `om`.
     pub fn problems(&self, role: &str) -> Problems {
         let mut problems = Problems::default();
         problems.obstacles.extend(self.leader_problem(role));
@@ -106,7 +106,7 @@ impl GroupStatus {
         })
     }
 
-    /// Explains what is wrong with the time, if anything is.
+    /// Explains the problem with the group's time, if there is one.
     pub fn time_problem(&self, role: &str) -> Option<String> {
         let [clock, date, expiry] = [self.clock_ms, self.time.now_ms, self.time.expiry_ms].map(Utc::from_ms);
         match self.time_state {

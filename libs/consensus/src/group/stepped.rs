@@ -1,4 +1,5 @@
-//! A member without a thread of its own, for simulation: whoever drives it says when its turn is, and everything happens in turns.
+//! A member without its own thread, for simulation. The caller runs each iteration, and all work happens inside those
+//! calls.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,14 +19,15 @@ use crate::core::{Change, MemberId, Message, Report};
 use crate::executor::Executor;
 use crate::transport::Transport;
 
-/// What will be answered; asked for with `try_recv`.
+/// A pending reply, to be polled with `try_recv`.
 pub type Answer<T> = oneshot::Receiver<Result<T, Error>>;
 
-/// See the module. Methods are those of [`super::Group`], answered by later turns.
+/// A member that the caller drives. Its methods mirror those of [`super::Group`], and later iterations send the
+/// replies.
 pub struct Stepped<E: Executor>(Member<E>);
 
 impl<E: Executor> Stepped<E> {
-    /// Opens a member; see [`super::Group::open`].
+    /// Opens a member. See [`super::Group::open`].
     ///
     /// # Errors
     /// See [`StopReason`].
@@ -39,21 +41,21 @@ impl<E: Executor> Stepped<E> {
         open::open(config, env, opener, transport, executor, Box::new(|_| ()), Keeper::InTurn).map(Self)
     }
 
-    /// Takes everything that waits, and does all that can be done without waiting.
+    /// Processes all queued inputs, and does all work that needs no waiting.
     ///
     /// # Errors
-    /// The member stops, as in a crash.
+    /// Returns a fatal error, after which the member must be treated as crashed.
     pub fn turn(&mut self) -> Result<(), StopReason> {
         let arrived = self.0.inbox().take(false, None);
         self.0.turn(arrived)
     }
 
-    /// When it wants a turn although nothing comes, by its own clock.
+    /// Returns the boot time at which the member needs an iteration even if no input arrives.
     pub fn next_due(&self) -> Option<Duration> {
         self.0.next_due()
     }
 
-    /// Hands in a message of another member.
+    /// Delivers a message from another member.
     pub fn deliver(&self, message: Message) {
         self.0.inbox().deliver(message);
     }
@@ -61,17 +63,17 @@ impl<E: Executor> Stepped<E> {
     /// Proposes a command.
     ///
     /// # Errors
-    /// Too much waits.
+    /// `Overloaded` if the queue is full.
     pub fn propose(&self, call: Option<Call>, command: E::Command) -> Result<Answer<Bytes>, Error> {
         let (answer, answered) = oneshot::channel();
         self.0.inbox().propose(Proposal { call, command, answer })?;
         Ok(answered)
     }
 
-    /// Asks for a read barrier.
+    /// Requests a read barrier.
     ///
     /// # Errors
-    /// Too much waits.
+    /// `Overloaded` if the queue is full.
     pub fn read_barrier(&self) -> Result<Answer<()>, Error> {
         let (answer, answered) = oneshot::channel();
         self.0.inbox().read(answer)?;
@@ -81,64 +83,64 @@ impl<E: Executor> Stepped<E> {
     /// Changes the membership.
     ///
     /// # Errors
-    /// Too much waits.
+    /// `Overloaded` if the queue is full.
     pub fn change_members(&self, change: Change) -> Result<Answer<()>, Error> {
         let (answer, answered) = oneshot::channel();
         self.0.inbox().admin(Admin::Change(change, answer))?;
         Ok(answered)
     }
 
-    /// Hands leadership over.
+    /// Starts transferring leadership.
     ///
     /// # Errors
-    /// Too much waits.
+    /// `Overloaded` if the queue is full.
     pub fn transfer_leadership(&self, to: MemberId) -> Result<Answer<()>, Error> {
         let (answer, answered) = oneshot::channel();
         self.0.inbox().admin(Admin::Transfer(to, answer))?;
         Ok(answered)
     }
 
-    /// The applied rows.
+    /// Returns the store with the applied rows.
     pub fn store(&self) -> Arc<dyn Store> {
         self.0.store().clone()
     }
 
-    /// How it stands.
+    /// Returns a summary of this member's Raft state.
     pub fn state(&self) -> GroupState {
         self.0.standing().get()
     }
 
-    /// The group as it sees it.
+    /// Returns the membership as this member sees it.
     pub fn members(&self) -> GroupMembers {
         self.0.describe()
     }
 
-    /// Returns the members' health and the time as it sees them.
+    /// Returns the members' health and the time as this member sees them.
     pub fn status(&self) -> GroupStatus {
         self.0.status()
     }
 
-    /// Hands in another member's report and the offset of its wall clock from this member's boot clock.
+    /// Delivers another member's report and the offset of its wall clock from this member's boot clock.
     ///
     /// # Errors
-    /// Too much waits.
+    /// `Overloaded` if the queue is full.
     pub fn peer_reported(&self, member: MemberId, report: Report, clock_offset_ms: i64) -> Result<(), Error> {
         self.0.inbox().admin(Admin::Report(member, Ok((report, Some(clock_offset_ms)))))
     }
 
-    /// Bytes of its log on disk.
+    /// Returns the size of the log on disk in bytes.
     pub fn log_bytes(&self) -> u64 {
         self.0.log().disk_bytes()
     }
 
-    /// The folder of its latest snapshot; where there is none, the next turn takes one.
+    /// Returns the directory of the latest snapshot. If there is none, the next iteration takes one.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails if the snapshot directory cannot be listed.
     pub fn latest_snapshot(&self) -> Result<Option<PathBuf>, StopReason> {
         let folder = self.0.folders().latest_folder()?;
         if folder.is_none() && self.0.inbox().admin(Admin::Snapshot).is_err() {
-            tracing::debug!("too much waits for a snapshot to be begun");
+            tracing::debug!("failed to request a snapshot: the queue is full");
         }
         Ok(folder)
     }

@@ -1,4 +1,4 @@
-//! A small role for tests: counters by name, in a store and on a disk that can crash.
+//! A minimal role for tests: named counters, with an in-memory store and disk that can simulate a crash.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -27,20 +27,21 @@ use crate::transport::Alone;
 
 pub(super) const COUNTERS: Table = Table("counter");
 
-/// What the role can do.
+/// A command of the test role.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Command {
-    /// Adds to a counter and answers its value and the command's number. `fill` bytes of row go with it.
+    /// Adds to a counter, and replies with the new value and the command's sequence number. The row is padded with
+    /// `padding` bytes.
     Add { name: u8, by: u64, fill: usize },
-    /// Refused unless the counter has this value.
+    /// Is rejected unless the counter has this value.
     Expect { name: u8, value: u64 },
     /// Removes all counters.
     Clear,
-    /// The view cannot be read.
+    /// Fails as if the store were corrupt.
     Break,
 }
 
-/// What was hinted.
+/// The hint that a counter was increased.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Added(pub u8);
 
@@ -54,14 +55,14 @@ fn row(value: u64, fill: usize) -> Bytes {
 }
 
 fn value(row: &[u8]) -> u64 {
-    u64::from_be_bytes(row[..8].try_into().expect("a counter's row has eight bytes and a filling"))
+    u64::from_be_bytes(row[..8].try_into().expect("a counter's row starts with eight bytes"))
 }
 
 pub(super) fn read(view: &dyn Read, name: u8) -> u64 {
     view.get(COUNTERS, &[name]).unwrap().map_or(0, |row| value(&row))
 }
 
-/// Every counter.
+/// Returns all counters.
 pub(super) fn all(view: &dyn Read) -> BTreeMap<u8, u64> {
     let rows = view.scan(COUNTERS, Bound::Unbounded, Bound::Unbounded, Direction::Forward).unwrap();
     rows.map(|row| row.map(|(key, row)| (key[0], value(&row))).unwrap()).collect()
@@ -88,7 +89,7 @@ impl Executor for Counters {
                 if found == value {
                     Effects::done(Batch::new(), reply(found, 0))
                 } else {
-                    Effects::refuse(Error::new(ErrorCode::PreconditionFailed, format!("it is {found}")))
+                    Effects::refuse(Error::new(ErrorCode::PreconditionFailed, format!("the counter is {found}")))
                 }
             }
             Command::Clear => {
@@ -103,17 +104,17 @@ impl Executor for Counters {
     }
 }
 
-/// An answer: the counter's value and the command's number.
+/// Encodes a reply with the counter's value and the command's sequence number.
 pub(super) fn reply(value: u64, sequence: u64) -> Bytes {
     [value.to_be_bytes(), sequence.to_be_bytes()].concat().into()
 }
 
-/// Opens stores in memory, the same one again for the same group, unless its folder holds a snapshot's copy.
+/// Opens in-memory stores. Returns the same store each time, unless the directory contains a new copy of a snapshot.
 #[derive(Clone)]
 pub(super) struct MemOpener {
     pub disk: MemDisk,
     pub store: Arc<Mutex<Option<MemStore>>>,
-    /// The copy of a snapshot that was opened last: a crash may bring its file back.
+    /// The contents of the snapshot copy that was opened last, because a crash may make its file reappear.
     pub opened: Arc<Mutex<Vec<u8>>>,
 }
 
@@ -131,13 +132,13 @@ impl OpenStore for MemOpener {
                 *self.opened.lock() = bytes;
             }
         }
-        disk.create_dir_all(folder).expect("a disk in memory makes folders");
+        disk.create_dir_all(folder).expect("the in-memory disk can create directories");
         let store = known.get_or_insert_with(|| MemStore::new(disk, tables)).clone();
         Ok(Arc::new(store))
     }
 }
 
-/// A group of one on a disk in memory, driven turn by turn.
+/// A single-member group on an in-memory disk, driven one iteration at a time.
 pub(super) struct World {
     pub disk: MemDisk,
     pub opener: MemOpener,
@@ -145,7 +146,7 @@ pub(super) struct World {
     pub env: Env,
     pub limits: Limits,
     pub reserve_bytes: u64,
-    /// The latest layout that the build under test knows.
+    /// The latest layout version that the simulated build supports.
     pub layout: u32,
     pub hints: Arc<Mutex<Vec<Added>>>,
 }
@@ -182,7 +183,7 @@ impl World {
         open::open(self.config(), &self.env, opener, Arc::new(Alone), Counters, on_hint, Keeper::InTurn)
     }
 
-    /// The machine loses power, and everything that was not durable.
+    /// Simulates a power failure, which loses all data that is not durable.
     pub fn crash(&self, rng: &dyn Rng) {
         self.disk.faults.clear();
         self.disk.crash(rng);
@@ -201,7 +202,7 @@ impl World {
     }
 }
 
-/// Frequent snapshots, and files so small that a cut removes most of what it may.
+/// Returns limits with frequent snapshots and small log files, so that compaction removes nearly all that it may.
 pub(super) fn small() -> Limits {
     Limits {
         queue_max: 64,
@@ -217,7 +218,7 @@ pub(super) fn small() -> Limits {
 
 pub(super) type Answer = oneshot::Receiver<Result<Bytes, Error>>;
 
-/// One turn with these commands.
+/// Runs one iteration with these commands.
 pub(super) fn turn(
     member: &mut Member<Counters>,
     commands: Vec<(Option<Call>, Command)>,
@@ -231,7 +232,7 @@ pub(super) fn turn(
     (member.turn(arrived), answers)
 }
 
-/// The answer, where there is one.
+/// Returns the reply if it has been sent.
 pub(super) fn answered(answer: &mut Answer) -> Option<Result<Bytes, Error>> {
     answer.try_recv().ok()
 }

@@ -1,11 +1,12 @@
-//! The group's time, which one wrong clock cannot move. Pure: the caller supplies all clock readings.
+//! The group's time, which a single wrong clock cannot move. This module is pure: the caller supplies all clock
+//! readings.
 //!
 //! | time | source | used for |
 //! | --- | --- | --- |
 //! | estimate | the median of the voters' clocks; monotonic time if nothing supports a jump of the only clock | |
 //! | confirmed | advances with monotonic time; jumps only when it is confirmed; is stored in the log | |
-//! | date | the later of both | timestamps, grants, tokens |
-//! | expiry time | the earlier of both | deleting by age, releasing object locks |
+//! | date | the later of the estimate and the confirmed time | timestamps, grants, tokens |
+//! | expiry time | the earlier of those two | deleting by age, releasing object locks |
 //!
 //! An object is therefore never dated too early and never expires too early. All times are kept as offsets from the
 //! member's boot clock, in milliseconds.
@@ -19,11 +20,11 @@ use crate::core::MemberId;
 
 const KEY: &[u8] = b"time";
 
-/// Two clocks that differ by at most this many milliseconds agree.
+/// Two clocks agree if they differ by at most this many milliseconds.
 pub(super) const AGREE_MS: u64 = 5_000;
 /// A difference up to this size, such as the duration of a reboot, needs no confirmation.
 const GAP_MAX_MS: u64 = 15 * 60_000;
-/// A difference up to [`GAP_MAX_MS`] shrinks by one millisecond in this many.
+/// A difference up to [`GAP_MAX_MS`] is slewed away at a rate of one millisecond per this many milliseconds.
 const SLEW_DIVISOR: u64 = 100;
 /// A quorum of several clocks confirms a gap up to this size, once they have agreed for [`QUORUM_WAIT_MS`].
 const QUORUM_GAP_MAX_MS: u64 = 7 * 24 * 3_600_000;
@@ -31,7 +32,7 @@ const QUORUM_WAIT_MS: u64 = 3_600_000;
 /// How far an admin's clock may be from the time that the admin confirms.
 const ADMIN_SKEW_MAX_MS: u64 = 60_000;
 
-/// The wall clock and the boot clock of a member at one moment.
+/// A simultaneous reading of a member's wall clock and boot clock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reading {
     pub wall_ms: u64,
@@ -43,7 +44,7 @@ impl Reading {
         Self { wall_ms: clock.now_ms(), boot_ms: clock.boot().as_millis() as u64 }
     }
 
-    /// Returns the offset of a clock that shows `time_ms` at this moment.
+    /// Returns the offset from the boot clock of a clock that shows `time_ms` at the time of this reading.
     pub fn offset_of(self, time_ms: u64) -> i64 {
         (time_ms as i64).saturating_sub_unsigned(self.boot_ms)
     }
@@ -52,7 +53,7 @@ impl Reading {
         self.boot_ms.saturating_add_signed(offset)
     }
 
-    /// Returns the time of the clock with this offset; the wall clock's if both agree.
+    /// Returns the time of the clock with this offset, or the wall clock's time if the two agree.
     pub fn prefer_wall(self, offset: i64) -> u64 {
         let time_ms = self.time_at(offset);
         if time_ms.abs_diff(self.wall_ms) <= AGREE_MS { self.wall_ms } else { time_ms }
@@ -62,7 +63,7 @@ impl Reading {
 /// The times that a role works with, in UTC milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct GroupTime {
-    /// The date that a command gets now.
+    /// The date that a command executed now would get.
     pub now_ms: u64,
     /// The time by which data expires and locks end. It is never later than `now_ms`.
     pub expiry_ms: u64,
@@ -71,7 +72,7 @@ pub struct GroupTime {
 }
 
 impl GroupTime {
-    /// Returns the times of a group that has only ever had a right clock.
+    /// Returns the times of a group whose clock has always been correct.
     pub const fn at(now_ms: u64) -> Self {
         Self { now_ms, expiry_ms: now_ms, latest_ms: now_ms }
     }
@@ -102,16 +103,16 @@ impl TimeState {
     }
 }
 
-/// An admin's statement about the time.
+/// An admin's correction of the group's time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TimeChange {
-    /// The clocks are right, and the confirmed time moves forward to them.
+    /// The clocks are correct, so the confirmed time moves forward to match them.
     Confirm,
-    /// The clocks are right, and the log's time moves back to them.
+    /// The clocks are correct, so the log's time moves back to match them.
     Repair,
 }
 
-/// Why a [`TimeChange`] is refused.
+/// The reason why a [`TimeChange`] is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Refusal {
     /// The admin's clock agrees neither with the group's estimate nor with the leader's clock.
@@ -152,14 +153,14 @@ impl TimeRow {
     }
 }
 
-/// The clocks that a member knows besides its own, as offsets from its boot clock.
+/// The clocks that a member knows in addition to its own, as offsets from its boot clock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OtherClocks<'a> {
     /// The clocks of the other voters that have reported recently.
     pub voters: &'a [i64],
     /// How many voters make a quorum.
     pub quorum: usize,
-    /// A clock outside the group, which can support a jump of the only voter's clock.
+    /// A clock outside the group, which can corroborate a jump of the only voter's clock.
     pub witness: Option<i64>,
 }
 
@@ -168,13 +169,13 @@ pub(super) struct OtherClocks<'a> {
 pub(super) struct Timekeeper {
     member: MemberId,
     estimate: i64,
-    /// Unknown until the log contains a time or this member leads.
+    /// The confirmed time. `None` until the log contains a time or this member becomes the leader.
     confirmed: Option<i64>,
-    /// The epoch of the row that `confirmed` continues; 0 if there is no row.
+    /// The epoch of the row from which `confirmed` was derived, or 0 if there is no row.
     epoch: u64,
     latest_ms: u64,
     slewed_at_ms: u64,
-    /// Since when a quorum of clocks has agreed with the estimate, and the estimate at that time.
+    /// The boot time since which a quorum of clocks has agreed with the estimate, and the estimate at that time.
     agreed: Option<(u64, i64)>,
 }
 
@@ -184,7 +185,7 @@ impl Timekeeper {
         Self { member, estimate, confirmed: None, epoch: 0, latest_ms: 0, slewed_at_ms: now.boot_ms, agreed: None }
     }
 
-    /// Takes the time from the applied state: its row, if it has one, and the date of its last command.
+    /// Loads the time from the applied state: the time row, if there is one, and the date of the last command.
     pub fn load(&mut self, row: Option<&TimeRow>, last_stamp_ms: u64, now: Reading) {
         self.latest_ms = self.latest_ms.max(last_stamp_ms).max(row.map_or(0, |row| row.latest_ms));
         let (epoch, confirmed_ms) = match row {
@@ -202,14 +203,14 @@ impl Timekeeper {
         self.epoch = epoch;
     }
 
-    /// Accepts the short gap that an election or a restart leaves.
+    /// Accepts the short gap in the confirmed time that an election or a restart leaves.
     pub fn start_leading(&mut self) {
         let keep = |confirmed: &i64| *confirmed > self.estimate || confirmed.abs_diff(self.estimate) > GAP_MAX_MS;
         self.confirmed = Some(self.confirmed.filter(keep).unwrap_or(self.estimate));
         self.epoch = self.epoch.max(1);
     }
 
-    /// Compares the clocks.
+    /// Compares the clocks, and updates the estimate and the confirmed time.
     pub fn update(&mut self, now: Reading, others: OtherClocks<'_>) {
         let own = now.offset_of(now.wall_ms);
         let step = now.boot_ms.saturating_sub(self.slewed_at_ms) / SLEW_DIVISOR;
@@ -234,7 +235,8 @@ impl Timekeeper {
         self.agreed = has_quorum.then(|| lasting.unwrap_or((now.boot_ms, self.estimate)));
     }
 
-    /// Confirms a moderate gap on which a quorum of clocks has agreed for long enough. Returns whether it did.
+    /// Confirms a moderate gap if a quorum of clocks has agreed for long enough. Returns whether the time was
+    /// confirmed.
     pub fn confirm_by_quorum(&mut self, now: Reading) -> bool {
         let gap_ms = self.estimate.saturating_sub(self.confirmed()).max(0) as u64;
         let is_settled = self.agreed.is_some_and(|(since_ms, _)| now.boot_ms >= since_ms + QUORUM_WAIT_MS);

@@ -1,4 +1,4 @@
-//! The group's time under wrong clocks, stops and admins' commands.
+//! Tests of the group's time with wrong clocks, downtime and admin commands.
 
 use ozone_common::ErrorCode;
 use ozone_common::env::{Clock, SeededRng};
@@ -13,7 +13,7 @@ const START: u64 = 1_700_000_000_000;
 const MINUTE: u64 = 60_000;
 const DAY: u64 = 1_440 * MINUTE;
 
-/// A leader whose clocks are given as errors against the real time.
+/// A simulated leader. All clocks are specified by their error relative to the real time.
 struct Leader {
     keeper: Timekeeper,
     real_ms: u64,
@@ -53,7 +53,7 @@ impl Leader {
         self.keeper.confirm_by_quorum(self.now());
     }
 
-    /// The errors of the date and of the expiry time in whole minutes, and the state.
+    /// Returns the errors of the date and of the expiry time in whole minutes, and the time state.
     fn errors(&self) -> (i64, i64, TimeState) {
         let time = self.keeper.time(self.now());
         let minutes = |ms: u64| ((ms as f64 - self.real_ms as f64) / MINUTE as f64).round() as i64;

@@ -1,4 +1,4 @@
-//! What admins ask of a group, as the roles' own operations carry it.
+//! Handles the admin commands for a group, which arrive through the role's own RPC service.
 
 use ozone_common::{Error, Result};
 use ozone_proto::consensus::v1::group_command::Command;
@@ -10,10 +10,11 @@ use crate::core::{Change, MemberId};
 use crate::executor::Executor;
 use crate::group::{Group, GroupStatus, MemberHealth, TimeChange};
 
-/// Carries out a command and describes the group as it is then.
+/// Runs an admin command and returns a description of the group afterwards.
 ///
 /// # Errors
-/// `NotLeader` with who leads; `InvalidArgument` where the command makes no sense; see [`Group::change_members`].
+/// `NotLeader` with the leader's address, or `InvalidArgument` if the command is invalid. See also
+/// [`Group::change_members`].
 pub async fn administer<E: Executor>(group: &Group<E>, command: GroupCommand) -> Result<Description> {
     match command.command {
         Some(Command::Describe(_)) => {}
@@ -22,7 +23,7 @@ pub async fn administer<E: Executor>(group: &Group<E>, command: GroupCommand) ->
         Some(Command::Finalize(_)) => group.finalize().await?,
         Some(Command::ConfirmTime(admin_ms)) => group.change_time(TimeChange::Confirm, admin_ms).await?,
         Some(Command::RepairTime(admin_ms)) => group.change_time(TimeChange::Repair, admin_ms).await?,
-        None => return Err(Error::invalid("the command is none that this build knows")),
+        None => return Err(Error::invalid("unknown admin command; the server may be older than the client")),
     }
     describe(group).await
 }

@@ -1,6 +1,8 @@
-//! Where members are reached: as they said themselves, kept in a small file, so that a whole group that starts again finds each other.
+//! The addresses that the members have advertised. They are stored in a small file, so that the members find each other
+//! after the whole group restarts.
 //!
-//! Addresses are no replicated state: a wrong or missing one costs a member nothing but time, since it greets the others and tells its own.
+//! Addresses are not replicated state. A wrong or missing address only causes a delay, because each member advertises
+//! its own address whenever it connects to another.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,22 +16,24 @@ use crate::core::MemberId;
 
 const FILE: &str = "ADDRESSES";
 
-/// See the module.
+/// The members' addresses and supported layout versions.
 pub(super) struct Book {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     known: Mutex<BTreeMap<MemberId, String>>,
-    /// The latest layout that each one's build knows; of those that greeted this run.
+    /// The latest layout version that each member's build supports, for members that have connected since startup.
     layouts: Mutex<BTreeMap<MemberId, u32>>,
 }
 
 impl Book {
-    /// Reads what was known; lines that do not read are passed over.
+    /// Loads the stored addresses, skipping malformed lines.
     pub fn open(disk: Arc<dyn Disk>, folder: &Path) -> Result<Self> {
         let path = folder.join(FILE);
         let text = match disk.exists(&path) {
             false => Vec::new(),
-            true => disk.read(&path).map_err(|error| Error::invalid(format!("read `{}`: {error}", path.display())))?,
+            true => disk
+                .read(&path)
+                .map_err(|error| Error::invalid(format!("failed to read `{}`: {error}", path.display())))?,
         };
         let line = |line: &str| {
             let (id, address) = line.split_once(' ')?;
@@ -47,23 +51,23 @@ impl Book {
         self.layouts.lock().get(&member).copied()
     }
 
-    /// A member said which layouts its build knows.
+    /// Records the latest layout version that a member's build supports.
     pub fn learn_layout(&self, member: MemberId, layout: u32) {
         self.layouts.lock().insert(member, layout);
     }
 
-    /// A member said where it is reached. Where that is new it is written down, which waits for the disk.
+    /// Records a member's address. If the address has changed, writes the file, which blocks.
     pub fn learn(&self, member: MemberId, address: &str) {
-        // The lock is held while writing, so that the file always gets the latest: this happens when members move.
+        // Hold the lock while writing, so that the file ends up with the latest addresses. Addresses rarely change.
         let mut known = self.known.lock();
         if known.get(&member).is_some_and(|before| before == address) {
             return;
         }
-        tracing::info!(%member, address, "a member of the group is reached there");
+        tracing::info!(%member, address, "learned the address of a Raft member");
         known.insert(member, address.to_owned());
         let text: String = known.iter().map(|(member, address)| format!("{:016x} {address}\n", member.0)).collect();
         if let Err(error) = self.disk.write_atomic(&self.path, text.as_bytes()) {
-            tracing::warn!(%error, path = %self.path.display(), "addresses of members could not be written down");
+            tracing::warn!(%error, path = %self.path.display(), "failed to save the members' addresses");
         }
     }
 }

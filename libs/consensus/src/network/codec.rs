@@ -1,4 +1,4 @@
-//! The protocol's messages as they travel. Docs of the fields are with [`crate::core::Body`].
+//! Converts Raft messages to and from their wire format. The fields are documented at [`crate::core::Body`].
 
 use ozone_common::Error;
 use ozone_proto::consensus::v1::{self as wire, message::Body as Wire};
@@ -6,7 +6,7 @@ use ozone_proto::convert::required;
 
 use crate::core::{Body, Entry, EntryId, Index, MemberId, Membership, Message, Payload, SnapshotMark, Term};
 
-/// Puts a message into its wire form. Entries' bytes are shared.
+/// Converts a message to its wire format, without copying the entries' bytes.
 pub(super) fn encode(message: Message) -> wire::Message {
     let body = match message.body {
         Body::PreVote { last } => Wire::PreVote(id(last)),
@@ -37,10 +37,10 @@ pub(super) fn encode(message: Message) -> wire::Message {
     wire::Message { term: message.term.0, body: Some(body) }
 }
 
-/// The opposite of [`encode`]; `from` is who proved to have sent it.
+/// Converts a message from its wire format. `from` is the authenticated sender.
 ///
 /// # Errors
-/// `InvalidArgument`: a field is missing or does not read.
+/// `InvalidArgument` if a field is missing or malformed.
 pub(super) fn decode(from: MemberId, message: wire::Message) -> Result<Message, Error> {
     let body = match required(message.body, "message.body")? {
         Wire::PreVote(last) => Body::PreVote { last: entry_id(last) },
@@ -83,8 +83,7 @@ pub(super) fn entry_id(id: wire::EntryId) -> EntryId {
 }
 
 fn entry(entry: wire::Entry) -> Result<Entry, Error> {
-    let kind =
-        u8::try_from(entry.kind).map_err(|_| Error::invalid(format!("entry kind {} is not known", entry.kind)))?;
+    let kind = u8::try_from(entry.kind).map_err(|_| Error::invalid(format!("unknown entry kind {}", entry.kind)))?;
     let payload = Payload::decode(kind, entry.body).map_err(|error| Error::invalid(error.to_string()))?;
     Ok(Entry { id: entry_id(required(entry.id, "entry.id")?), payload })
 }

@@ -1,9 +1,10 @@
 //! `--init` and `--recover`: the two ways to create a group, and the checks that keep them from creating a second one.
 //!
-//! A member with an empty folder cannot tell a new cluster from a lost disk while other members are unreachable. So
-//! `--init` only permits a member to found the group. At its start, the member founds the group once every configured
-//! member has answered that it has none, and joins otherwise. If several members have the permission, the one with the
-//! lowest address founds the group. Members answer from a temporary server until they belong to a group.
+//! A member with an empty directory cannot distinguish a new cluster from a lost disk while other members are
+//! unreachable. So `--init` only permits a member to found the group. At startup, the member founds the group once
+//! every configured member has responded that it has none, and joins otherwise. If several members have the permission,
+//! the one with the lowest address founds the group. Members respond from a temporary server until they belong to a
+//! group.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,36 +36,37 @@ use crate::core::MemberId;
 use crate::group::recover::make_sole_voter;
 use crate::identity;
 
-/// How long one member may take to answer.
+/// How long a member may take to respond.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often a member that waits logs the reason.
+/// How often a waiting member logs why it is waiting.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What is known about one configured member.
+/// The result of probing one configured member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Answer {
-    /// It belongs to the group that this member founded, which has a leader elsewhere or not.
+    /// The member belongs to the group that `founder` founded. `has_leader` is set if that group has a leader at an
+    /// address other than the probing member's.
     InGroup { founder: MemberId, has_leader: bool },
-    /// It has no group, and may found one. The address is the one that it calls its own.
+    /// The member has no group and may found one. The string is its advertised address.
     Candidate(String),
-    /// It has no group and waits to join one, or it is the asking member.
+    /// The member has no group and is waiting to join one, or it is the probing member itself.
     Empty,
-    /// It did not answer, for this reason.
+    /// The member did not respond, for the given reason.
     Unreachable(String),
 }
 
-/// What a member with an empty folder does.
+/// The next step of a member with an empty directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Decision {
-    /// It founds the group.
+    /// Found a new group.
     Found,
-    /// It joins the group of this founder.
+    /// Join the group of this founder.
     Join(MemberId),
-    /// It asks again, for this reason.
+    /// Wait for the given reason, then probe again.
     Wait(String),
 }
 
-/// Decides from the answers of all other configured members whether the member at `own` founds the group.
+/// Decides whether the member at `own_address` founds the group, given the states of all other configured members.
 fn decide(own: &str, may_found: bool, answers: &[(String, Answer)]) -> Decision {
     let leader = answers.iter().find_map(|(_, answer)| match answer {
         Answer::InGroup { founder, has_leader: true } => Some(*founder),
@@ -76,7 +78,7 @@ fn decide(own: &str, may_found: bool, answers: &[(String, Answer)]) -> Decision 
     let obstacle = |(address, answer): &(String, Answer)| match answer {
         Answer::InGroup { .. } => Some(format!("{address} belongs to a group that has no leader")),
         Answer::Candidate(other) if !may_found || other.as_str() <= own => {
-            Some(format!("{address} is to found the group"))
+            Some(format!("{address} is expected to found the group"))
         }
         Answer::Unreachable(failure) => Some(format!("{address} is unreachable ({failure})")),
         Answer::Candidate(_) | Answer::Empty => None,
@@ -89,7 +91,7 @@ fn decide(own: &str, may_found: bool, answers: &[(String, Answer)]) -> Decision 
     }
 }
 
-/// Asks all configured members at once. Fails if one refuses this member's credentials.
+/// Probes all configured members concurrently. Fails if one of them rejects this member's credentials.
 async fn survey(me: &Me, seeds: &[String]) -> Result<Vec<(String, Answer)>> {
     let mut requests = Vec::new();
     for seed in seeds.iter().filter(|seed| **seed != me.address) {
@@ -99,7 +101,7 @@ async fn survey(me: &Me, seeds: &[String]) -> Result<Vec<(String, Answer)>> {
 }
 
 async fn ask(me: &Me, address: &str) -> Result<(String, Answer)> {
-    let late = |_| Err(Error::new(ErrorCode::DeadlineExceeded, "no response in time"));
+    let late = |_| Err(Error::new(ErrorCode::DeadlineExceeded, "request timeout"));
     let answer = match tokio::time::timeout(ANSWER_TIMEOUT, join::describe(me, address)).await.unwrap_or_else(late) {
         Ok(reply) => classify(me, &reply),
         Err(error) if error.code == ErrorCode::Unauthenticated => return Err(error.context(address)),
@@ -117,9 +119,11 @@ fn classify(me: &Me, reply: &Description) -> Answer {
     }
 }
 
-/// Asks the configured members until this member can found the group or join it. Returns the founder if it joins.
+/// Probes the configured members until this member can found the group or join it. Returns the founder's ID if this
+/// member joins.
 ///
-/// A member that may found the group waits without limit. Any other gives up after a minute without such a member.
+/// A member that may found the group waits indefinitely. Any other member gives up after a minute in which no member
+/// may found it.
 pub(super) async fn negotiate(
     me: &Me,
     config: &MemberConfig,
@@ -165,7 +169,7 @@ pub(super) async fn negotiate(
 /// Whether `--init` may lead to a new group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Founding {
-    /// Another role of the cluster remembers a group, so this member may only join it.
+    /// Another role of the cluster has a record of an existing group, so this member may only join it.
     Forbidden,
     /// A group may be founded if no configured member has one.
     Allowed,
@@ -173,14 +177,14 @@ pub enum Founding {
     Forced,
 }
 
-/// Initializes a member's folder and returns a sentence that tells the admin what happens next.
+/// Initializes a member's directory and returns a message that tells the admin what happens next.
 ///
-/// A folder that belongs to a member is not changed. A group is founded at once only if no other member is configured,
-/// or with [`Founding::Forced`] if no reachable member has a group.
+/// A directory that already belongs to a member is not changed. A group is founded immediately only if no other member
+/// is configured, or with [`FoundingPolicy::Forced`] if no reachable member has a group.
 ///
 /// # Errors
-/// The folder belongs to another cluster or role, founding is forbidden and no member has the group, a member refuses
-/// the cluster secret, or the disk fails.
+/// Fails if the directory belongs to another cluster or role, if founding is forbidden and no member has the group, if
+/// a member rejects the cluster secret, or if the disk fails.
 pub async fn init(config: &MemberConfig, secret: &ClusterSecret, env: &Env, founding: Founding) -> Result<String> {
     let (folder, role) = (&config.folder, config.label());
     if identity::load(env, folder, &role, secret.cluster)?.is_some() {
@@ -190,7 +194,7 @@ pub async fn init(config: &MemberConfig, secret: &ClusterSecret, env: &Env, foun
     let existing = answers.iter().find(|(_, answer)| matches!(answer, Answer::InGroup { .. }));
     if existing.is_none() && founding == Founding::Forbidden {
         return Err(Error::invalid(format!(
-            "this cluster already has an {role} group, and no configured member answers for it; `{}` was not changed. \
+            "this cluster already has an {role} group, and none of its members is reachable; `{}` was not changed. \
              Restore the {role}'s data directory, or start its other members and join them with --bootstrap. If all \
              of its data is lost, repeat with --force",
             folder.display()
@@ -211,14 +215,14 @@ pub async fn init(config: &MemberConfig, secret: &ClusterSecret, env: &Env, foun
     })
 }
 
-/// Makes a stopped member the only voter of its group, and returns a sentence that tells the admin what to do next.
+/// Makes a stopped member the only voter of its group, and returns a message that tells the admin what to do next.
 ///
 /// # Errors
-/// A configured member is running, the folder is empty or in use, or the log is corrupt.
+/// Fails if a configured member is running, the directory is empty or in use, or the log is corrupt.
 pub async fn recover(config: &MemberConfig, secret: &ClusterSecret, env: &Env) -> Result<String> {
     let refuse = |why: String| Error::invalid(format!("cannot recover from `{}`: {why}", config.folder.display()));
     let identity = identity::load(env, &config.folder, &config.label(), secret.cluster)?;
-    let identity = identity.ok_or_else(|| refuse("it is empty".to_owned()))?;
+    let identity = identity.ok_or_else(|| refuse("the directory is empty".to_owned()))?;
     let answers = survey(&config.me(ClientId::random(&*env.rng), secret, env), &config.members).await?;
     if let Some((address, _)) = answers.iter().find(|(_, answer)| matches!(answer, Answer::InGroup { .. })) {
         return Err(refuse(format!("the member at {address} is running; stop all members of the group first")));
@@ -233,11 +237,11 @@ pub async fn recover(config: &MemberConfig, secret: &ClusterSecret, env: &Env) -
     )?;
     Ok(format!(
         "this member is now the only voter, with the entries up to {last}; start it, then move the other members' \
-         folders away and start them with --bootstrap"
+         directories away and start them with --bootstrap"
     ))
 }
 
-/// Answers on the role's port that this member has no group.
+/// A server on the role's port that responds that this member has no group.
 struct TemporaryServer {
     stop: DropGuard,
     task: AbortOnDropHandle<Result<()>>,
@@ -247,7 +251,7 @@ impl TemporaryServer {
     fn start(me: &Me, may_found: bool, listener: &TcpListener) -> Result<Self> {
         use std::os::fd::AsFd;
         let shared = listener.as_fd().try_clone_to_owned().and_then(|fd| TcpListener::from_std(fd.into()));
-        let shared = shared.map_err(|error| Error::internal(format!("listen at {}: {error}", me.address)))?;
+        let shared = shared.map_err(|error| Error::internal(format!("failed to listen on {}: {error}", me.address)))?;
         let door = Arc::new(Doorkeeper::new(me.service, me.secret.clone(), false));
         let router = channel::server().add_service(MembersServer::new(NoGroup { me: me.clone(), door, may_found }));
         let stop = CancellationToken::new();

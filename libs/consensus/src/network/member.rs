@@ -1,6 +1,6 @@
-//! A role's member of its group, put together: whose folder it is, its ways to the others, its thread, and what it serves to them.
+//! Assembles a role's member from its identity, its transport, its thread and its gRPC service.
 //!
-//! A member whose files turn out to be damaged begins anew, as one that joins, where others of the group have everything.
+//! If a member's files are corrupt and the other members are intact, it discards its state and rejoins as a new member.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -30,49 +30,51 @@ use crate::group::marks::Marks;
 use crate::group::{Group, GroupConfig, Limits, OpenStore, StopReason, damage};
 use crate::identity::{self, Identity};
 
-/// What a start makes of an empty folder.
+/// What a member does if its directory is empty at startup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Beginning {
-    /// The first member of a new group, unless the settings name others: then nothing, since two groups of one cluster must never be. Those begin with
-    /// [`crate::identity::found`].
+    /// Founds a new group, unless the settings name other members. In that case the start fails, because a cluster must
+    /// never have two groups, and the group must be created with [`crate::identity::load_or_create`].
     #[default]
     Alone,
-    /// Only what its folder says: an empty one is refused, since its disk may not be mounted.
+    /// Fails, because the directory may be empty only because its disk is not mounted.
     Known,
-    /// A new member of the group that is there.
+    /// Joins the existing group as a new member.
     Join,
 }
 
-/// Whether a member that listens at the address of a setting can be reached there by others, which are told it.
+/// Checks that other members can connect to `address`, which this member advertises to them. `setting` is the setting's
+/// name for the error message.
 ///
 /// # Errors
-/// `InvalidArgument` where there are others, and it is that of every interface.
+/// `InvalidArgument` if there are other members and `address` is a wildcard address.
 pub fn check_address(setting: &str, address: &str, members: &[String]) -> Result<()> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     if members.iter().any(|member| member != address) && ["0.0.0.0", "[::]", "*", ""].contains(&host) {
         let text = format!(
-            "{setting}: the other members are told `{address}`, where nobody can be reached: name one address of this machine"
+            "{setting}: the other members cannot connect to the wildcard address `{address}`; set a specific address \
+             of this machine"
         );
         return Err(Error::invalid(text));
     }
     Ok(())
 }
 
-/// What a role says of its member.
+/// A role's configuration of its member.
 pub struct MemberConfig {
-    /// Such as `om`: for folders' identity, metrics, logs.
+    /// The group's short name, such as `om`, which is used in the identity file, metrics and logs.
     pub name: &'static str,
-    /// What proofs between members are bound to, such as `om.Members`.
+    /// The service name that handshake MACs between members cover, such as `om.Members`.
     pub service: &'static str,
-    /// The role.
+    /// The role to which the member belongs.
     pub role: PeerRole,
-    /// Its folder.
+    /// The member's data directory.
     pub folder: PathBuf,
-    /// Where others reach it: `host:port`.
+    /// The address at which other members reach this one, as `host:port`.
     pub address: String,
-    /// Addresses of the group's members; its own may be among them.
+    /// The addresses of the group's members, which may include this member's own.
     pub members: Vec<String>,
-    /// See [`Beginning`].
+    /// What to do if the data directory is empty.
     pub beginning: Beginning,
     /// The role's tables.
     pub tables: Vec<(Table, TableOptions)>,
@@ -83,7 +85,7 @@ pub struct MemberConfig {
 }
 
 impl MemberConfig {
-    /// The group's part of it, for the member of that identity.
+    /// Returns the group configuration for the member with this identity.
     pub fn group(&self, cluster: ClusterId, identity: &Identity) -> GroupConfig {
         GroupConfig {
             name: self.name,
@@ -98,38 +100,40 @@ impl MemberConfig {
         }
     }
 
-    /// As messages name the role.
+    /// Returns the role's name as it appears in messages, such as `OM`.
     pub(super) fn label(&self) -> String {
         self.name.to_ascii_uppercase()
     }
 
-    /// Returns how the member with this id presents itself to the others.
+    /// Returns the handshake identity of the member with this ID.
     pub(super) fn me(&self, member: ClientId, secret: &ClusterSecret, env: &Env) -> Me {
         let Self { service, role, address, layout, .. } = self;
         let (secret, env) = (secret.clone(), env.clone());
         Me { service, role: *role, member, address: address.clone(), layout: *layout, secret, env }
     }
 
-    /// Whether the settings name members besides this one.
+    /// Returns whether the settings name any other member.
     fn has_others(&self) -> bool {
         self.members.iter().any(|address| *address != self.address)
     }
 }
 
-/// A member that runs.
+/// A running member.
 pub struct Member<E: Executor> {
-    /// Its handle.
+    /// The handle to the member.
     pub group: Group<E>,
-    /// What it serves; to be added to the role's server.
+    /// The gRPC service for the other members, which the role must add to its server.
     pub service: MembersServer<Service<E>>,
     tasks: TaskTracker,
 }
 
 impl<E: Executor + Clone> Member<E> {
-    /// Opens the member of `config.folder`, made where that is absent or empty, and starts its thread. Needs a tokio runtime.
+    /// Opens the member in `config.dir` and starts its thread. If the directory is missing or empty,
+    /// `config.start_mode` decides what happens. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// One line: another's folder, damage that no other member can make good, a group that cannot be found. Nothing was changed then.
+    /// Fails with a one-line message, and without changing anything, if the directory belongs to another cluster or
+    /// role, if it has corruption that no other member can repair, or if the group cannot be found.
     pub async fn open(
         config: MemberConfig,
         secret: ClusterSecret,
@@ -142,11 +146,11 @@ impl<E: Executor + Clone> Member<E> {
         Self::open_on(None, config, secret, env, store, executor, on_hint, stopped).await
     }
 
-    /// Opens the member as [`Member::open`] does. While it has no group, it answers other members on `listener`, the
-    /// role's port, which they need in order to found the group.
+    /// Opens the member as [`Member::open`] does. While the member has no group, it responds to other members on
+    /// `listener`, the role's port, because they need its response to found the group.
     ///
     /// # Errors
-    /// As [`Member::open`].
+    /// See [`Member::open`].
     pub async fn open_on(
         listener: Option<&TcpListener>,
         config: MemberConfig,
@@ -176,7 +180,8 @@ impl<E: Executor + Clone> Member<E> {
 }
 
 impl<E: Executor> Member<E> {
-    /// What ends the member once nothing else uses it: waits for its tasks, then closes the group. `stopped` must have been cancelled.
+    /// Returns a future that waits for the member's tasks and then closes the group. `stopped` must already be
+    /// cancelled, and nothing else may still use the member.
     pub fn close(&self) -> impl Future<Output = Result<()>> + Send + use<E> {
         let (group, tasks) = (self.group.clone(), self.tasks.clone());
         async move {
@@ -187,7 +192,7 @@ impl<E: Executor> Member<E> {
     }
 }
 
-/// What a member is opened from; more than once where its files are damaged.
+/// The inputs for opening a member. They are used a second time if the member's files are corrupt.
 struct Parts<E: Executor, H> {
     config: MemberConfig,
     secret: ClusterSecret,
@@ -199,7 +204,7 @@ struct Parts<E: Executor, H> {
 }
 
 impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Parts<E, H> {
-    /// Works on the folder, on a thread that may block.
+    /// Runs `work` on the data directory, on a blocking thread.
     async fn on_folder<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Env, &Path, &str, ClusterId) -> Result<T> + Send + 'static,
@@ -209,14 +214,14 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Parts<E, H> {
         run(move || work(&env, &folder, &role, cluster)).await
     }
 
-    /// Works on what is noted about damage.
+    /// Runs a file operation in the data directory on a blocking thread, and adds the directory to its error.
     async fn on_damage<T: Send + 'static>(
         &self,
         work: impl FnOnce(&dyn Disk, &Path) -> std::io::Result<T> + Send + 'static,
     ) -> Result<T> {
         self.on_folder(move |env, folder, role, _| {
             work(&*env.disk, folder)
-                .map_err(|error| Error::invalid(format!("{role} folder `{}`: {error}", folder.display())))
+                .map_err(|error| Error::invalid(format!("{role} data directory `{}`: {error}", folder.display())))
         })
         .await
     }
@@ -225,7 +230,8 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Parts<E, H> {
         self.config.me(member, &self.secret, &self.env)
     }
 
-    /// Whose folder it is; makes it somebody's where it is nobody's.
+    /// Returns the identity in the data directory. If there is none, founds or joins a group as the configuration
+    /// allows.
     async fn identify(&self, listener: Option<&TcpListener>) -> Result<Identity> {
         if let Some(identity) = self.on_folder(identity::load).await? {
             return Ok(identity);
@@ -242,7 +248,8 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Parts<E, H> {
         }
         if self.config.has_others() || self.config.beginning == Beginning::Known {
             return Err(Error::invalid(format!(
-                "{} folder `{}` is empty: is its disk mounted? A member that lost its disk starts with --bootstrap where others are left; the members of a new cluster are prepared with --init",
+                "{} data directory `{}` is empty: is its disk mounted? If this member lost its disk and other members \
+                 remain, start it with --bootstrap. For a new cluster, prepare the members with --init",
                 self.config.label(),
                 self.config.folder.display()
             )));
@@ -250,7 +257,7 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Parts<E, H> {
         self.on_folder(identity::found).await
     }
 
-    /// Makes the folder that of a new member, which has yet to join.
+    /// Writes the identity of a new member that has yet to join the group.
     async fn new_member(&self, founder: MemberId) -> Result<Identity> {
         let member = ClientId::random(&*self.env.rng);
         let identity = Identity { member, founder, joining: true };
@@ -259,15 +266,16 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Parts<E, H> {
         Ok(identity)
     }
 
-    /// What the last run found damaged, where others can make it good.
+    /// Returns the corruption that the last run recorded, if other members are configured from which to recover.
     async fn damage(&self) -> Result<Option<String>> {
         let found = self.on_damage(damage::noted).await?;
         if let Some(found) = &found
             && !self.config.has_others()
         {
-            tracing::warn!(
-                found,
-                "the files were found damaged, and the settings name nobody who has others: going on with what reads"
+            tracing::error!(
+                error = found,
+                "the last run found corrupt files, and no other member is configured to recover from; continuing with \
+                 the readable data"
             );
             self.on_damage(damage::forget_note).await?;
             return Ok(None);
@@ -275,20 +283,22 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Parts<E, H> {
         Ok(found)
     }
 
-    /// Sets damaged files aside and makes the folder that of a new member: one that may have lost acknowledged entries or its vote must not be the old one.
+    /// Quarantines the corrupt files and creates a new identity. A member that may have lost its vote or acknowledged
+    /// entries must not keep its ID.
     async fn begin_anew(&self, found: &str) -> Result<Identity> {
         let label = self.config.label();
-        tracing::warn!(found, "the {label}'s files are damaged; beginning anew from the others of the group");
+        tracing::warn!(error = found, "the {label}'s files are corrupt; rejoining the group as a new member");
         let found = found.to_owned();
         let text = found.clone();
-        // ORDER: noted first and forgotten last, so that a start after a crash does the rest.
+        // ORDER: write the marker first and remove it last, so that a start after a crash completes the remaining
+        // steps.
         self.on_damage(move |disk, folder| damage::note(disk, folder, &text)).await?;
         let nobody = |error: Error| {
             let name = self.config.name;
             let next = format!("start the other members, or run `ozone {name} --recover` on one with intact files");
-            Error::new(error.code, format!("{found}; to begin anew from the others: {}; {next}", error.message))
+            Error::new(error.code, format!("{found}; cannot recover from the other members: {}; {next}", error.message))
         };
-        // Even damaged files are not given up for members that have less.
+        // Even corrupt files are kept if the other members have fewer entries.
         let committed = self.on_damage(Marks::read).await?.highest();
         let me = self.me(ClientId::random(&*self.env.rng));
         let founder = join::founder(&me, &self.config.members, committed).await.map_err(nobody)?;
@@ -298,7 +308,7 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Parts<E, H> {
         Ok(identity)
     }
 
-    /// Opens the group's files as that member's, and starts its thread.
+    /// Opens the group's files under this identity and starts the member's thread.
     async fn open(&self, identity: &Identity) -> Result<Result<(Group<E>, Me, Arc<Book>), StopReason>> {
         let me = self.me(identity.member);
         let book = Arc::new(Book::open(self.env.disk.clone(), &self.config.folder)?);
@@ -310,7 +320,7 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Parts<E, H> {
         Ok(run(open).await?.map(|group| (group, me, book)))
     }
 
-    /// What the others are served, and, where it does not vote yet, the way there.
+    /// Creates the gRPC service, and starts the monitor task and, if the member is not yet a voter, the join task.
     fn serve(self, group: Group<E>, me: Me, book: Arc<Book>, identity: Identity) -> Member<E> {
         let Self { config, secret, stopped, .. } = self;
         let (door, tasks) = (Doorkeeper::new(config.service, secret, false), TaskTracker::new());
@@ -330,14 +340,14 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Parts<E, H> {
         tasks.spawn(Monitor { me: me.clone(), group: group.clone(), seeds, folder }.run(stopped.clone()));
         if identity.joining {
             let joining = Joining { me, seeds: config.members, folder: config.folder, identity };
-            // The others answer it only once this member serves, which is soon.
+            // The join makes progress only once the role serves this member's service, which happens shortly.
             tasks.spawn(stopped.run_until_cancelled_owned(joining.run()));
         }
         Member { group, service, tasks }
     }
 }
 
-/// A member that does not vote yet.
+/// The task that makes a new member a voter.
 struct Joining {
     me: Me,
     seeds: Vec<String>,
@@ -346,7 +356,7 @@ struct Joining {
 }
 
 impl Joining {
-    /// Asks until it does, and writes that down.
+    /// Joins the group, then records that in the identity file.
     async fn run(self) {
         let Self { me, seeds, folder, identity } = self;
         join::join(&me, &seeds).await;
@@ -355,17 +365,20 @@ impl Joining {
         let joined = Identity { joining: false, ..identity };
         let settle = move || {
             identity::save(&env, &folder, &label, cluster, &joined)?;
-            // It has everything again.
+            // The member has caught up, so the quarantined files are no longer needed.
             damage::forget(&*env.disk, &folder)
-                .map_err(|error| Error::internal(format!("remove what was set aside: {error}")))
+                .map_err(|error| Error::internal(format!("failed to remove the quarantined files: {error}")))
         };
         if let Err(error) = run(settle).await {
-            tracing::warn!(%error, "that this member has joined could not be written down; the next start asks again");
+            tracing::warn!(
+                %error,
+                "failed to record that this member has joined; the next start repeats the join request"
+            );
         }
     }
 }
 
 async fn run<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| Error::internal(format!("a start was interrupted: {error}")))?
+    done.map_err(|error| Error::internal(format!("a startup task was interrupted: {error}")))?
 }

@@ -1,11 +1,12 @@
-//! Members of a group on a network: how they speak to each other, pass snapshots on, and take in new ones.
+//! Networking for a group: exchanges Raft messages, transfers snapshots and admits new members.
 //!
 //! ```text
-//!   member's thread ──envelopes──▶ peers.rs ──▶ queue.rs ──one stream per member──▶ server.rs ──▶ the other's thread
-//!                     ──fetch──▶ snapshot.rs ◀──pieces of files── snapshot.rs
-//!   a new member: join.rs asks the leader until it votes        book.rs: who is where        member.rs: all of it put together
+//!   member's thread ──envelopes──▶ peers.rs ──▶ queue.rs ──one stream per member──▶ server.rs ──▶ the peer's thread
+//!                     ──fetch──▶ snapshot.rs ◀──chunks of files── snapshot.rs
+//!   join.rs: joins an existing group      address_book.rs: members' addresses      member.rs: assembles the parts
 //! ```
-//! Everyone proves to hold the cluster's secret, both ways, per connection; a proof names the member it is about.
+//! On every connection, both sides authenticate with a MAC that is keyed by the cluster secret and covers the member's
+//! ID.
 
 mod admin;
 mod book;

@@ -21,20 +21,20 @@ use crate::executor::Executor;
 use crate::group::marks::Marks;
 use crate::group::{Group, GroupStatus};
 
-/// The pause between two rounds of requests.
+/// The delay between two rounds of requests.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The pause while elections wait for the first reports.
+/// The delay between rounds at startup, while elections wait for the first reports.
 const INTERVAL_AT_START: Duration = Duration::from_millis(100);
 /// A member that does not respond within this time is unreachable.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 type Connection = MembersClient<Channel>;
 
-/// The task's inputs.
+/// The task that polls the other members and saves the commit marks.
 pub(super) struct Monitor<E: Executor> {
     pub me: Me,
     pub group: Group<E>,
-    /// The addresses in the settings.
+    /// The members' addresses from the settings.
     pub seeds: Vec<String>,
     pub folder: PathBuf,
 }
@@ -53,7 +53,7 @@ impl<E: Executor> Monitor<E> {
                     all_answered = stopped.run_until_cancelled(round).await.unwrap_or(false);
                 }
                 Some(Err(error)) if error.code == ErrorCode::Overloaded => {}
-                // The member has ended, and has logged why.
+                // The member has stopped and has logged the reason.
                 Some(Err(_)) | None => return,
             }
             let pause = if is_starting { INTERVAL_AT_START } else { INTERVAL };
@@ -74,12 +74,13 @@ impl<E: Executor> Monitor<E> {
         let Err(error) = written.unwrap_or_else(|error| Err(error.into())) else { return marks };
         static WARNINGS: RateLimit = RateLimit::every_ms(60_000);
         if let Some(held_back) = WARNINGS.pass() {
-            tracing::warn!(%error, held_back, folder = %self.folder.display(), "failed to write the commit marks");
+            tracing::warn!(%error, held_back, dir = %self.folder.display(), "failed to write the commit marks");
         }
         saved
     }
 
-    /// Asks all other members, also at the configured addresses if `search` is set. Returns whether all answered.
+    /// Requests a report from every other member. If `search` is set, also tries the configured addresses. Returns
+    /// whether all members responded.
     async fn poll(&self, status: &GroupStatus, connections: &mut BTreeMap<String, Connection>, search: bool) -> bool {
         let others: Vec<_> = status.group.members.iter().filter(|member| member.id != status.id).collect();
         let known = others.iter().filter_map(|member| member.address.as_ref());
@@ -88,7 +89,7 @@ impl<E: Executor> Monitor<E> {
         let requests = addresses.into_iter().filter(|address| **address != self.me.address).map(|address| {
             let request = tokio::time::timeout(TIMEOUT, self.request(address, before.remove(address), status));
             async move {
-                let late = |_| Err(Error::new(ErrorCode::DeadlineExceeded, "no response within a second"));
+                let late = |_| Err(Error::new(ErrorCode::DeadlineExceeded, "request timeout after 1 s"));
                 (address, request.await.unwrap_or_else(late))
             }
         });
@@ -98,7 +99,7 @@ impl<E: Executor> Monitor<E> {
                 Ok((member, connection)) => {
                     answered.insert(member);
                     connections.insert(address.clone(), connection);
-                    format!("member {:016x} runs at its address", member.0)
+                    format!("a different member, {:016x}, is running at its address", member.0)
                 }
                 Err(error) => error.message,
             };
@@ -107,7 +108,7 @@ impl<E: Executor> Monitor<E> {
         let silent: Vec<_> = others.iter().filter(|member| !answered.contains(&member.id)).collect();
         for member in &silent {
             let failure = member.address.as_ref().and_then(|address| failures.get(address));
-            self.group.peer_failed(member.id, failure.map_or("its address is not known", String::as_str));
+            self.group.peer_failed(member.id, failure.map_or("its address is unknown", String::as_str));
         }
         silent.is_empty()
     }

@@ -1,6 +1,8 @@
-//! This member's ways to the others: one connection for each that it speaks to, made when there is something to say.
+//! The gRPC transport to the other members. It opens one connection per member, when the first message for that member
+//! is sent.
 //!
-//! A member is looked for where it was last, then at the addresses of the settings; whoever answers there says who it is.
+//! The transport tries a member's last known address first, then the addresses in the settings. The handshake reveals
+//! which member is listening at an address.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -34,21 +36,22 @@ use super::snapshot;
 use crate::core::{Envelope, MemberId};
 use crate::transport::{Fetched, Transport};
 
-/// For a connection to be up and its greeting answered: below an election timeout, so that one lost address costs one election.
+/// The timeout for connecting and completing the handshake. It is shorter than an election timeout, so that one dead
+/// address delays at most one election.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Pause after a member could not be reached.
+/// The delay before reconnecting to a member after a failure.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Who this member is to the others.
+/// The identity and credentials with which this member authenticates to the others.
 #[derive(Clone)]
 pub(super) struct Me {
-    /// What proofs are bound to, such as `om.Members`.
+    /// The service name that handshake MACs cover, such as `om.Members`.
     pub service: &'static str,
     pub role: PeerRole,
     pub member: ClientId,
-    /// Where others reach it.
+    /// The address at which other members reach this one.
     pub address: String,
-    /// The latest layout that this build knows.
+    /// The latest layout version that this build supports.
     pub layout: u32,
     pub secret: ClusterSecret,
     pub env: Env,
@@ -61,13 +64,13 @@ impl Me {
         self.signed(hello)
     }
 
-    /// A greeting of this member with that proof.
+    /// Wraps a signed `hello` in a handshake message with this member's ID, address and layout version.
     pub fn signed(&self, hello: ozone_proto::rpc::v1::Hello) -> Greeting {
         let member = bytes::Bytes::copy_from_slice(self.member.as_bytes());
         Greeting { hello: Some(hello), member, address: self.address.clone(), layout: self.layout }
     }
 
-    /// Who answered `sent`, once it has proven to belong to the cluster.
+    /// Verifies the response to the handshake `sent`, and returns the ID of the member that responded.
     pub fn check(&self, sent: &Greeting, answer: Option<&Greeting>) -> Result<MemberId> {
         let answer = required(answer, "answer")?;
         let member = ClientId::from_slice(&answer.member)?;
@@ -78,7 +81,7 @@ impl Me {
     }
 }
 
-/// See the module. Needs a tokio runtime; the connections end with the last clone.
+/// The [`Transport`] over gRPC. Requires a tokio runtime. The connections close when the last clone is dropped.
 #[derive(Clone)]
 pub(super) struct Peers {
     shared: Arc<Shared>,
@@ -88,7 +91,7 @@ pub(super) struct Peers {
 struct Shared {
     me: Me,
     book: Arc<Book>,
-    /// Addresses of the settings.
+    /// The members' addresses from the settings.
     seeds: Vec<String>,
     links: Mutex<BTreeMap<MemberId, Arc<Queue>>>,
     runtime: Handle,
@@ -132,7 +135,7 @@ impl Transport for Peers {
         let (shared, folder) = (self.shared.clone(), folder.to_path_buf());
         self.shared.runtime.spawn(async move {
             let fetched = tokio::select! {
-                () = shared.stop.cancelled() => Err(Error::new(ErrorCode::ShuttingDown, "the member ends")),
+                () = shared.stop.cancelled() => Err(Error::new(ErrorCode::ShuttingDown, "the member is shutting down")),
                 fetched = shared.fetch(from, &folder) => fetched,
             };
             tokio::task::spawn_blocking(move || done(fetched));
@@ -141,7 +144,7 @@ impl Transport for Peers {
 }
 
 impl Shared {
-    /// A queue, and the task that empties it.
+    /// Creates the send queue for a member, and spawns the task that drains it.
     fn link(self: &Arc<Self>, to: MemberId) -> Arc<Queue> {
         let queue = Arc::new(Queue::default());
         let (shared, waiting) = (self.clone(), queue.clone());
@@ -153,7 +156,7 @@ impl Shared {
                     continue;
                 }
                 if let Err(error) = shared.talk(to, &waiting).await {
-                    tracing::debug!(member = %to, %error, "no way to a member of the group");
+                    tracing::debug!(member = %to, %error, "failed to send Raft messages to a member");
                 }
                 waiting.clear();
                 tokio::time::sleep(PAUSE).await;
@@ -163,7 +166,7 @@ impl Shared {
         queue
     }
 
-    /// Sends what `queue` gets for as long as the connection holds.
+    /// Connects to a member and sends it the messages from `queue` until the connection ends.
     async fn talk(&self, to: MemberId, queue: &Arc<Queue>) -> Result<()> {
         let requests = queue.clone();
         let call = move |mut client: MembersClient<Channel>, greeting| {
@@ -189,7 +192,9 @@ impl Shared {
                 let pieces = client.fetch_snapshot(request).await.map_err(|status| from_status(&status))?;
                 let mut pieces = pieces.into_inner();
                 let first = pieces.message().await.map_err(|status| from_status(&status))?;
-                let first = first.ok_or_else(|| Error::new(ErrorCode::Unavailable, "it gave no listing"))?;
+                let first = first.ok_or_else(|| {
+                    Error::new(ErrorCode::Unavailable, "the snapshot stream ended before the file listing")
+                })?;
                 Ok((first.answer, (first.listing, pieces)))
             }
             .boxed()
@@ -198,13 +203,14 @@ impl Shared {
         snapshot::receive(&self.me.env.disk, folder, &have, listing, pieces).await
     }
 
-    /// Calls at the addresses where `member` may be until it is the one who answers `call`. Gives what came of that.
+    /// Runs `call` at each address where `member` may be, until that member is the one that responds. Returns the
+    /// call's result.
     async fn find<T>(
         &self,
         member: MemberId,
         call: impl Fn(MembersClient<Channel>, Greeting) -> BoxFuture<'static, Result<(Option<Greeting>, T)>>,
     ) -> Result<T> {
-        let mut last = Error::new(ErrorCode::Unavailable, format!("no address of member {member} is known"));
+        let mut last = Error::new(ErrorCode::Unavailable, format!("the address of member {member} is unknown"));
         let known = self.book.get(member);
         for address in known.iter().chain(self.seeds.iter().filter(|seed| Some(*seed) != known.as_ref())) {
             if *address == self.me.address {
@@ -214,7 +220,7 @@ impl Shared {
             let attempt = async { call(client(address).await?, greeting.clone()).await };
             let outcome = match tokio::time::timeout(CONNECT_TIMEOUT, attempt).await {
                 Ok(outcome) => outcome,
-                Err(_) => Err(Error::new(ErrorCode::Unavailable, "no answer in time")),
+                Err(_) => Err(Error::new(ErrorCode::Unavailable, "connection timeout")),
             };
             let checked = outcome.and_then(|(answer, value)| Ok((self.me.check(&greeting, answer.as_ref())?, value)));
             match checked {
@@ -223,7 +229,10 @@ impl Shared {
                     if found == member {
                         return Ok(value);
                     }
-                    last = Error::new(ErrorCode::Unavailable, format!("at {address} is member {found}"));
+                    last = Error::new(
+                        ErrorCode::Unavailable,
+                        format!("expected member {member} at {address}, but found member {found}"),
+                    );
                 }
                 Err(error) => last = error.context(address),
             }
@@ -234,13 +243,13 @@ impl Shared {
     fn learn(&self, member: MemberId, address: String) {
         if self.book.get(member).as_ref() != Some(&address) {
             let book = self.book.clone();
-            // Not waited for: it is of use later.
+            // The write is not awaited, because only later connections need the address.
             tokio::task::spawn_blocking(move || book.learn(member, &address));
         }
     }
 }
 
-/// A client of the service at `address`.
+/// Connects to the member service at `address`.
 pub(super) async fn client(address: &str) -> Result<MembersClient<Channel>> {
     let client = MembersClient::new(channel::connect(address, CONNECT_TIMEOUT).await?);
     Ok(client.max_decoding_message_size(RPC_MESSAGE_MAX).max_encoding_message_size(RPC_MESSAGE_MAX))

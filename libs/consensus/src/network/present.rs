@@ -1,4 +1,4 @@
-//! Who is connected: a member whose folder was copied must not be two.
+//! Tracks the connected members, to detect two processes that run with copies of the same data directory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,32 +8,34 @@ use parking_lot::Mutex;
 
 use crate::core::MemberId;
 
-/// Addresses of members that are connected, and how many connections each has.
+/// The advertised address and the number of open connections of each connected member.
 #[derive(Clone, Default)]
 pub(super) struct Present(Arc<Mutex<BTreeMap<MemberId, (String, usize)>>>);
 
-/// A connection; dropping it ends its part.
+/// Keeps one connection registered until it is dropped.
 pub(super) struct Connected {
     present: Present,
     member: MemberId,
 }
 
 impl Present {
-    /// Whether a member is connected.
+    /// Returns whether a member is connected.
     pub fn has(&self, member: MemberId) -> bool {
         self.0.lock().contains_key(&member)
     }
 
-    /// A member connects and says that it is reached at `address`.
+    /// Registers a connection from a member that advertises `address`.
     ///
     /// # Errors
-    /// `InvalidArgument` while it is connected from elsewhere. One that moved is let in once its old connections are found dead.
+    /// `InvalidArgument` if the member is still connected with a different address. A member that has moved is accepted
+    /// once its old connections are detected as dead.
     pub fn enter(&self, member: MemberId, address: &str) -> Result<Connected> {
         let mut present = self.0.lock();
         let (known, count) = present.entry(member).or_insert_with(|| (address.to_owned(), 0));
         if known != address {
             return Err(Error::invalid(format!(
-                "member {member} runs at {known} already, and now at {address} too: was its folder copied? Each folder belongs to one process"
+                "member {member} connected from {address} but is already running at {known}: was its data directory \
+                 copied? Each data directory must belong to only one process"
             )));
         }
         *count += 1;
@@ -62,7 +64,7 @@ mod tests {
         let present = Present::default();
         let first = present.enter(MemberId(1), "a:1").unwrap();
         let again = present.enter(MemberId(1), "a:1").unwrap();
-        assert!(present.enter(MemberId(1), "b:1").err().unwrap().message.contains("was its folder copied?"));
+        assert!(present.enter(MemberId(1), "b:1").err().unwrap().message.contains("was its data directory copied?"));
         let other = present.enter(MemberId(2), "b:1").unwrap();
         assert!(present.has(MemberId(2)) && !present.has(MemberId(3)));
         drop(first);

@@ -1,4 +1,5 @@
-//! Messages on their way to one member. The connection's stream takes all that wait whenever it can send.
+//! The queue of outgoing messages for one member. Whenever the connection can send, its stream takes the queued
+//! messages as a batch.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -12,32 +13,32 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::Notify;
 
-/// A batch is sent once it has so many bytes.
+/// The maximum size of a batch in bytes, unless it consists of a single message.
 const BATCH_BYTES: usize = RPC_MESSAGE_MAX / 4;
-/// LIMIT: bytes waiting for one member; further messages are lost, and the protocol sends them again.
+/// LIMIT: the maximum number of bytes queued for one member. Further messages are dropped, and Raft resends them.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Default)]
 struct Waiting {
     messages: VecDeque<(usize, Message)>,
     bytes: usize,
-    /// Number of the stream that may take them,
+    /// The number of the only stream that may take messages.
     stream: u64,
-    /// once it is known to lead to the member that they are for.
+    /// Whether the handshake has confirmed that the stream is connected to the intended member.
     is_open: bool,
     waker: Option<Waker>,
 }
 
-/// See the module.
+/// A bounded queue of messages for one member.
 #[derive(Default)]
 pub(super) struct Queue {
     waiting: Mutex<Waiting>,
-    /// Told when there is something to send.
+    /// Notified when a message is queued while no stream is waiting for one.
     pub work: Notify,
 }
 
 impl Queue {
-    /// Adds a message; says whether there was room.
+    /// Queues a message. Returns `false` if the queue is full and the message was dropped.
     pub fn push(&self, message: Message) -> bool {
         let bytes = message.encoded_len();
         let waker = {
@@ -60,7 +61,8 @@ impl Queue {
         self.waiting.lock().messages.is_empty()
     }
 
-    /// Forgets what waits: it is old by the time a new connection stands. Streams of before end.
+    /// Drops the queued messages, which would be stale by the time a new connection is established, and ends all
+    /// existing streams.
     pub fn clear(&self) {
         let mut waiting = self.waiting.lock();
         waiting.messages.clear();
@@ -71,7 +73,8 @@ impl Queue {
         waker.into_iter().for_each(|waker| waker.wake());
     }
 
-    /// The requests of a new stream: the greeting, then, after [`Queue::open`], whatever waits. What is true for one member must not be told to another.
+    /// Returns the request stream for a new connection. It yields the handshake first, and the queued messages only
+    /// after [`SendQueue::open`], because a message for one member must never reach another.
     pub fn stream(self: &Arc<Self>, greeting: Greeting) -> Batches {
         let mut waiting = self.waiting.lock();
         waiting.stream += 1;
@@ -79,7 +82,7 @@ impl Queue {
         Batches { queue: self.clone(), stream: waiting.stream, greeting: Some(greeting) }
     }
 
-    /// The latest stream leads to the right member.
+    /// Lets the latest stream send messages, once the handshake has confirmed that it reaches the intended member.
     pub fn open(&self) {
         let waker = {
             let mut waiting = self.waiting.lock();
@@ -90,7 +93,7 @@ impl Queue {
     }
 }
 
-/// See [`Queue::stream`].
+/// The request stream of one connection. See [`SendQueue::stream`].
 pub(super) struct Batches {
     queue: Arc<Queue>,
     stream: u64,
@@ -142,7 +145,7 @@ mod tests {
             let mut stream = queue.stream(Greeting::default());
             let first = stream.next().now_or_never().flatten().unwrap();
             assert!(first.greeting.is_some() && first.messages.is_empty());
-            assert!(stream.next().now_or_never().is_none(), "another member may have answered");
+            assert!(stream.next().now_or_never().is_none(), "a different member may have responded");
         }
         let mut stream = queue.stream(Greeting::default());
         stream.next().now_or_never().flatten().unwrap();

@@ -1,4 +1,4 @@
-//! What a member serves to the others of its group.
+//! The gRPC service that a member provides to the other members of its group.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,14 +26,14 @@ use crate::core::{Change, MemberId};
 use crate::executor::Executor;
 use crate::group::Group;
 
-/// How long a connection may take to greet.
+/// How long a new connection may take to send its handshake.
 const GREET_TIMEOUT: Duration = Duration::from_secs(5);
-/// LIMIT: pieces of a snapshot read ahead of the network.
+/// LIMIT: the maximum number of snapshot chunks that are read ahead of the network.
 const PIECES_AHEAD: usize = 4;
-/// LIMIT: length of an address.
+/// LIMIT: the maximum length of a member's address in bytes.
 const ADDRESS_MAX: usize = 300;
 
-/// The gRPC service.
+/// Receives Raft messages, and serves snapshots, group descriptions and join requests.
 pub struct Service<E: Executor> {
     pub(super) me: Me,
     pub(super) door: Doorkeeper,
@@ -45,25 +45,29 @@ pub struct Service<E: Executor> {
 }
 
 impl<E: Executor> Service<E> {
-    /// Checks who calls, remembers where it is reached, and proves ourselves.
+    /// Authenticates the calling member and records its address. Returns its ID, this member's handshake response and a
+    /// guard for the connection.
     fn admit(&self, greeting: Option<&Greeting>) -> Result<(MemberId, Greeting, Connected)> {
         let greeting = required(greeting, "greeting")?;
         let hello = required(greeting.hello.as_ref(), "greeting.hello")?;
         let known = self.door.check(hello, false, self.me.env.clock.now_ms())?;
         if known.role != self.me.role || greeting.member != known.client.as_bytes()[..] {
-            return Err(Error::new(ErrorCode::Unauthenticated, "only members of the group are served here"));
+            return Err(Error::new(
+                ErrorCode::Unauthenticated,
+                "the caller is not authenticated as a member of this Raft group",
+            ));
         }
         if greeting.address.is_empty() || greeting.address.len() > ADDRESS_MAX || greeting.address.contains('\n') {
-            return Err(Error::invalid("a member's address is empty, too long, or no address"));
+            return Err(Error::invalid("invalid member address: it is empty, too long or contains a newline"));
         }
         let member = MemberId::of(known.client);
         if member == MemberId::of(self.me.member) {
             return Err(Error::invalid(format!(
-                "{} greets with this member's own id: was its folder copied?",
+                "the member at {} has the same ID as this member: was its data directory copied?",
                 greeting.address
             )));
         }
-        // Only one that nobody else claims to be is remembered.
+        // Record the address only if no other process is connected with the same member ID.
         let connected = self.present.enter(member, &greeting.address)?;
         self.book.learn_layout(member, greeting.layout);
         if self.book.get(member).as_ref() != Some(&greeting.address) {
@@ -77,11 +81,12 @@ impl<E: Executor> Service<E> {
     async fn listen(&self, request: Streaming<MessageBatch>) -> Result<ReceiverStream<Result<Greeting, Status>>> {
         let mut batches = request;
         let first = tokio::time::timeout(GREET_TIMEOUT, batches.message()).await;
-        let first = first.map_err(|_| Error::new(ErrorCode::DeadlineExceeded, "no greeting came"))?;
+        let first = first
+            .map_err(|_| Error::new(ErrorCode::DeadlineExceeded, "timeout while waiting for the member's handshake"))?;
         let first = first.map_err(|status| from_status(&status))?;
         let (from, answer, connected) = self.admit(first.and_then(|batch| batch.greeting).as_ref())?;
         let (answers, stream) = mpsc::channel(1);
-        // There is room for the first.
+        // The new channel has capacity for this first message.
         let _sent = answers.try_send(Ok(answer));
         let (group, shutdown) = (self.group.clone(), self.shutdown.clone());
         self.tasks.spawn(async move {
@@ -90,7 +95,10 @@ impl<E: Executor> Service<E> {
                     for message in batch.messages {
                         match codec::decode(from, message) {
                             Ok(message) => group.deliver(message),
-                            Err(error) => return tracing::warn!(member = %from, %error, "a member speaks in riddles"),
+                            Err(error) => {
+                                tracing::warn!(member = %from, %error, "malformed Raft message; closing the stream");
+                                return;
+                            }
                         }
                     }
                 }
@@ -104,14 +112,14 @@ impl<E: Executor> Service<E> {
         Ok(ReceiverStream::new(stream))
     }
 
-    /// The next step of a member that wants to vote.
+    /// Performs the next step of a join: adds the member as a learner, promotes it, or removes its predecessor.
     async fn admit_member(&self, member: MemberId, address: &str) -> Result<()> {
         let group = self.group.members().await?;
         let change = match group.members.iter().find(|known| known.id == member) {
             None => Change::AddLearner(member),
             Some(known) if !known.voter => Change::Promote(member),
             Some(_) => {
-                // Whoever ran there before lost its files, and cannot come back.
+                // A previous member at the same address has lost its files and can never return.
                 let lost = |other: &&GroupMember| {
                     other.id != member && other.address.as_deref() == Some(address) && !self.present.has(other.id)
                 };
@@ -153,8 +161,8 @@ impl<E: Executor> Members for Service<E> {
             match opened {
                 Ok(opened) => opened.send(answer, &request.have, &pieces),
                 Err(error) => {
-                    tracing::info!(%member, %error, "no snapshot to send");
-                    // Nobody waits where this fails.
+                    tracing::info!(%member, %error, "cannot send a Raft snapshot to the member");
+                    // The send fails only if the requesting member has disconnected.
                     let _gone = pieces.blocking_send(Err(to_status(error)));
                 }
             }

@@ -1,7 +1,7 @@
-//! Snapshots on their way from member to member: file by file, in pieces under checksums, going on where an earlier attempt ended.
+//! Transfers a snapshot between members, file by file in checksummed chunks. An interrupted transfer can be resumed.
 //!
-//! A table or blob file of one store is never changed and its name never used again, so one that is here whole is not sent again. A file that is under way ends in
-//! `.part`; it gets its name once it is durable.
+//! A store never modifies an SST or blob file and never reuses its name, so the sender skips any such file that the
+//! receiver already has. A file has the suffix `.part` during its transfer, and is renamed once it is durable.
 
 use std::collections::BTreeSet;
 use std::io::{self, IoSlice};
@@ -23,10 +23,10 @@ const PIECE_BYTES: usize = 1 << 20;
 const PART: &str = "part";
 
 fn failed(attempted: &str, path: &Path, error: &io::Error) -> Error {
-    Error::new(ErrorCode::Unavailable, format!("{attempted} `{}`: {error}", path.display()))
+    Error::new(ErrorCode::Unavailable, format!("failed to {attempted} `{}`: {error}", path.display()))
 }
 
-/// Files that are in `folder` whole and need not be sent again.
+/// Returns the complete, immutable files in `dir`, which need not be sent again.
 pub(super) fn complete_files(disk: &Arc<dyn Disk>, folder: &Path) -> Result<Vec<SnapshotFile>> {
     let names = disk.list(folder).map_err(|error| failed("list", folder, &error))?;
     names.into_iter().filter(|name| is_unchanging(name)).map(|name| describe(&**disk, folder, name)).collect()
@@ -38,11 +38,11 @@ fn describe(disk: &dyn Disk, folder: &Path, name: String) -> Result<SnapshotFile
     Ok(SnapshotFile { name, size })
 }
 
-/// A snapshot whose files are open: it can be sent although its folder goes meanwhile.
+/// A snapshot whose files are all open, so that it can be sent even if its directory is deleted in the meantime.
 pub(super) struct Opened(Vec<(SnapshotFile, Arc<dyn DiskFile>)>);
 
 impl Opened {
-    /// Opens all files of `folder`. Blocks.
+    /// Opens all files in `dir`. This function blocks.
     pub fn new(disk: &dyn Disk, folder: &Path) -> Result<Self> {
         let names = disk.list(folder).map_err(|error| failed("list", folder, &error))?;
         let open = |name: String| {
@@ -54,7 +54,8 @@ impl Opened {
         Ok(Self(names.into_iter().map(open).collect::<Result<_>>()?))
     }
 
-    /// Sends the listing and the files that `have` lacks; ends early where nobody takes them any more. Blocks.
+    /// Sends the file listing, then the files that are not in `existing`. Stops early if the receiver disconnects. This
+    /// function blocks.
     pub fn send(
         self,
         answer: Greeting,
@@ -70,7 +71,7 @@ impl Opened {
                 continue;
             }
             let mut offset = 0;
-            // Also of an empty file: one piece.
+            // An empty file is sent as one empty chunk.
             loop {
                 let mut data = vec![0; PIECE_BYTES.min((described.size - offset) as usize)];
                 let piece = file.read_exact_at(&mut data, offset).map(|()| SnapshotPiece {
@@ -94,7 +95,7 @@ impl Opened {
     }
 }
 
-/// Takes the files of `listing` that `have` lacks into `folder`, durably; others that are there go.
+/// Durably writes the files of `listing` that are not in `existing` to `dir`, and removes any other files there.
 pub(super) async fn receive(
     disk: &Arc<dyn Disk>,
     folder: &Path,
@@ -105,14 +106,14 @@ pub(super) async fn receive(
     let mut receiver = Receiver::new(disk.clone(), folder, have, listing)?;
     loop {
         let piece = pieces.message().await.map_err(|status| from_status(&status))?;
-        // Writing waits for the disk.
+        // Writing blocks on the disk, so it runs on a blocking thread.
         let step = move || match piece {
             Some(piece) => receiver.take(&piece).map(|()| (receiver, false)),
             None => receiver.finish().map(|()| (receiver, true)),
         };
-        let (back, done) = tokio::task::spawn_blocking(step)
-            .await
-            .map_err(|error| Error::internal(format!("writing a snapshot was interrupted: {error}")))??;
+        let (back, done) = tokio::task::spawn_blocking(step).await.map_err(|error| {
+            Error::internal(format!("the task that writes the snapshot was interrupted: {error}"))
+        })??;
         if done {
             return Ok(());
         }
@@ -123,7 +124,7 @@ pub(super) async fn receive(
 struct Receiver {
     disk: Arc<dyn Disk>,
     folder: PathBuf,
-    /// Still to come, in order.
+    /// The files that are still to be received, in order.
     missing: std::collections::VecDeque<SnapshotFile>,
     file: Option<(Arc<dyn DiskFile>, u64)>,
 }
@@ -132,7 +133,7 @@ impl Receiver {
     fn new(disk: Arc<dyn Disk>, folder: &Path, have: &[SnapshotFile], listing: Vec<SnapshotFile>) -> Result<Self> {
         let names: BTreeSet<&str> = listing.iter().map(|file| file.name.as_str()).collect();
         if let Some(name) = names.iter().find(|name| !is_plain(name)) {
-            return Err(Error::invalid(format!("a snapshot has no file named `{name}`")));
+            return Err(Error::invalid(format!("invalid file name `{name}` in the snapshot's listing")));
         }
         let kept = |name: &str| is_unchanging(name) && names.contains(name);
         for name in disk.list(folder).map_err(|error| failed("list", folder, &error))? {
@@ -147,16 +148,23 @@ impl Receiver {
     }
 
     fn take(&mut self, piece: &SnapshotPiece) -> Result<()> {
-        let Some(due) = self.missing.front() else { return Err(Error::invalid("more came than was listed")) };
+        let Some(due) = self.missing.front() else {
+            return Err(Error::invalid("received more snapshot data than the listing announced"));
+        };
         let at = self.file.as_ref().map_or(0, |(_, at)| *at);
         let end = at + piece.data.len() as u64;
         if piece.name != due.name || piece.offset != at || end > due.size {
-            let text =
-                format!("bytes of `{}` from {} came where `{}` from {at} was due", piece.name, piece.offset, due.name);
+            let text = format!(
+                "snapshot chunk out of order: received `{}` at offset {}, expected `{}` at offset {at}",
+                piece.name, piece.offset, due.name
+            );
             return Err(Error::new(ErrorCode::OutOfOrder, text));
         }
         if crc32c(&piece.data) != piece.crc32c {
-            return Err(Error::new(ErrorCode::Corrupt, format!("`{}` from {at} was damaged on its way", piece.name)));
+            return Err(Error::new(
+                ErrorCode::Corrupt,
+                format!("checksum mismatch: snapshot file `{}` was corrupted in transit at offset {at}", piece.name),
+            ));
         }
         let (path, part) = (self.folder.join(&due.name), self.folder.join(format!("{}.{PART}", due.name)));
         let write = |file: Option<Arc<dyn DiskFile>>, data: &Bytes| -> io::Result<Arc<dyn DiskFile>> {
@@ -183,13 +191,16 @@ impl Receiver {
 
     fn finish(&self) -> Result<()> {
         if let Some(due) = self.missing.front() {
-            return Err(Error::new(ErrorCode::Unavailable, format!("it ended before `{}` was whole", due.name)));
+            return Err(Error::new(
+                ErrorCode::Unavailable,
+                format!("the snapshot transfer ended before `{}` was complete", due.name),
+            ));
         }
-        self.disk.sync_dir(&self.folder).map_err(|error| failed("sync folder", &self.folder, &error))
+        self.disk.sync_dir(&self.folder).map_err(|error| failed("sync directory", &self.folder, &error))
     }
 }
 
-/// Whether it can be the name of a file in the folder, and of nothing outside.
+/// Returns whether `name` is a plain file name that cannot refer to anything outside the directory.
 fn is_plain(name: &str) -> bool {
     !name.is_empty()
         && !name.starts_with('.')
@@ -202,7 +213,7 @@ mod tests {
 
     use super::*;
 
-    /// Sends a folder's files through a channel into another; `cut` pieces are taken at most.
+    /// Transfers a directory's files to another disk through a channel, stopping after `chunks_max` chunks.
     fn pass(from: &Arc<dyn Disk>, to: &Arc<dyn Disk>, cut: usize) -> (usize, Result<()>) {
         let (source, target) = (Path::new("/from"), Path::new("/to"));
         let have = complete_files(to, target).unwrap();
@@ -236,7 +247,7 @@ mod tests {
         assert!(pass(&from, &to, 4).1.is_err());
         let (taken, done) = pass(&from, &to, usize::MAX);
         done.unwrap();
-        assert_eq!(taken, 4, "table and blob were there; three files in four pieces came");
+        assert_eq!(taken, 4, "the SST and blob files are skipped; the other three take four chunks");
         assert_eq!(to.list(Path::new("/to")).unwrap(), from.list(Path::new("/from")).unwrap());
         for (name, _) in files {
             assert_eq!(

@@ -1,4 +1,4 @@
-//! What admins ask of a group: who belongs to it, who leads.
+//! Handles admin requests, such as membership changes and leadership transfers.
 
 use ozone_common::{Error, ErrorCode, RetryClass};
 
@@ -12,9 +12,9 @@ impl<E: Executor> Member<E> {
     pub(super) fn administer(&mut self, request: Admin) {
         match request {
             Admin::Change(change, answer) => match self.parts.raft.change_members(change) {
-                // Answered once it is applied.
+                // The reply is sent once the entry is applied.
                 Ok(id) => {
-                    tracing::info!(group = self.parts.name, ?change, entry = %id, "the membership changes");
+                    tracing::info!(group = self.parts.name, ?change, entry = %id, "proposed a Raft membership change");
                     self.changes.push((id, answer));
                 }
                 Err(refused) => {
@@ -53,25 +53,26 @@ impl<E: Executor> Member<E> {
             Admin::Witness(offset) => self.witness_reported(offset),
             Admin::Snapshot => self.snapshot_wanted = true,
             Admin::Damaged(found) => {
-                tracing::error!(group = self.parts.name, found, "the store is damaged");
+                tracing::error!(group = self.parts.name, error = found, "found corruption in the store");
                 self.damage = Some(found);
             }
         }
     }
 
-    /// A member whose build would stop at rows of that layout.
+    /// Returns an error if another member's build does not support `layout`, or is not known to support it.
     fn who_does_not_know(&self, layout: u32) -> Option<Error> {
         let others = self.parts.raft.members().iter().filter(|member| *member != self.parts.raft.id());
         let mut known = others.map(|member| (member, self.parts.transport.layout(member)));
         let (member, known) = known.find(|(_, known)| known.is_none_or(|known| known < layout))?;
-        let known =
-            known.map_or("is not known to know it".to_owned(), |known| format!("knows layouts up to {known} only"));
+        let known = known
+            .map_or("has not reported its version".to_owned(), |known| format!("supports only versions up to {known}"));
         let text =
-            format!("layout {layout} cannot be put in force yet: member {member} {known}; upgrade and start it first");
+            format!("cannot finalize layout version {layout}: member {member} {known}; upgrade and start it first");
         Some(Error::new(ErrorCode::Unavailable, text))
     }
 
-    /// What was asked for may be there already.
+    /// Converts a rejected membership change to a result. It is a success if the membership already reflects the
+    /// change.
     fn refusal(&self, refused: &Refused, change: Change) -> Result<(), Error> {
         let members = self.parts.raft.members();
         let done = match change {
@@ -86,6 +87,7 @@ impl<E: Executor> Member<E> {
         }
     }
 
+    /// Converts a rejection by the Raft core to an error for the caller.
     fn refused(&self, refused: &Refused) -> Error {
         let text = format!("{} group: {refused}", self.parts.name);
         match refused {
@@ -99,7 +101,7 @@ impl<E: Executor> Member<E> {
         }
     }
 
-    /// The group as this member sees it.
+    /// Returns the membership as this member sees it.
     pub fn describe(&self) -> GroupMembers {
         let status = self.parts.raft.status();
         let leads = matches!(status.role, Role::Leader { .. });

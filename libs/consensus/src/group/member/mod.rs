@@ -1,12 +1,13 @@
-//! One member of a group: the protocol, its log, its store. Everything here belongs to one thread.
+//! One member of a group: its Raft core, its log and its store. A single thread owns all of this state.
 //!
 //! ```text
-//!  commands ─▶ execute on store + overlay ─▶ one entry ─▶ one append, one fdatasync ─▶ committed ─▶ one store batch ─▶ answers
-//!  without rows: wait until what they saw is applied and this member still leads ─▶ answers
+//!  commands ─▶ execute on store + overlay ─▶ one entry ─▶ append + fdatasync ─▶ commit ─▶ one store batch ─▶ replies
+//!  commands without row changes ─▶ wait until the rows they read are applied and leadership is confirmed ─▶ replies
 //! ```
-//! - A turn takes everything that waits. What comes while the disk syncs makes the next batch.
-//! - Success is answered only after the rows are applied and were not void. A refusal waits for the entries it saw.
-//! - The overlay holds exactly the rows of `pending`; both die with leadership.
+//! - Each iteration processes all queued inputs. Commands that arrive during the fdatasync form the next batch.
+//! - A success is acknowledged only after its rows are applied, and only if its entry was not void. A rejection is sent
+//!   only after the entries that the command read are applied.
+//! - The overlay contains exactly the rows of `pending`. Both are cleared when leadership is lost.
 
 mod admin;
 mod monitor;
@@ -41,33 +42,35 @@ use crate::log_store::{LogError, LogStore};
 use crate::overlay::{Overlay, View};
 use crate::transport::Transport;
 
-/// LIMIT: bytes of entries applied in one store batch.
+/// LIMIT: the maximum size in bytes of the entries that are applied in one store batch.
 const APPLY_BYTES_MAX: usize = 4 << 20;
-/// LIMIT: bytes of a command's rows: with what else is in its entry they have to fit into a message to the other members.
+/// LIMIT: the maximum size in bytes of one command's rows. Together with the rest of their entry, they must fit in one
+/// message to the other members.
 const COMMAND_BYTES_MAX: usize = RPC_MESSAGE_MAX / 2;
-/// LIMIT: bytes executed and not yet applied; beyond it commands wait. Below the core's own bound, which would refuse them after they were executed.
+/// LIMIT: the maximum size in bytes of the entries that are executed but not yet applied. Further commands wait. This
+/// is below the Raft core's own limit, which would reject commands after they were executed.
 const PENDING_BYTES_MAX: usize = 32 << 20;
 
-/// How a member takes its snapshots.
+/// Where a member takes its snapshots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Keeper {
-    /// On a thread of its own.
+    /// On a separate thread.
     Thread,
-    /// In its turn: for simulation, where nothing may run beside.
+    /// Within the member's iteration. Simulations use this because they allow no concurrency.
     #[cfg(any(test, feature = "test-util"))]
     InTurn,
 }
 
-/// Who waits for a command's answer.
+/// A caller that waits for a command's reply, and the reply that it gets if the command is committed.
 struct Waiter {
     to: oneshot::Sender<Result<Bytes, Error>>,
     reply: Result<Bytes, Error>,
-    /// It belongs to a numbered call, which has effect once however often it is sent.
+    /// Whether the command belongs to a [`crate::Call`], which takes effect at most once even if it is retried.
     numbered: bool,
 }
 
 impl Waiter {
-    // Nobody waits where the other end is gone: its caller's time ran out.
+    // A send fails only if the caller has stopped waiting, for example after a timeout.
     fn answer(self) {
         let _gone = self.to.send(self.reply);
     }
@@ -76,11 +79,11 @@ impl Waiter {
     }
 }
 
-/// An entry of this leader that is not applied yet.
+/// An entry that this leader has proposed but not yet applied.
 struct Pending<H> {
     id: EntryId,
     fence: Fence,
-    /// The digest after it.
+    /// The digest after this entry.
     digest: u64,
     batch: Batch,
     bytes: usize,
@@ -88,10 +91,10 @@ struct Pending<H> {
     hints: Vec<H>,
 }
 
-/// Those who wait for a read barrier.
+/// The reads and replies that wait for one read barrier.
 #[derive(Default)]
 struct Barrier {
-    /// At least this must be applied.
+    /// The minimum index that must be applied before the barrier completes.
     after: Index,
     reads: Vec<oneshot::Sender<Result<(), Error>>>,
     waiters: Vec<Waiter>,
@@ -111,25 +114,26 @@ impl Barrier {
     }
 }
 
-/// What a leader knows of its own effects, applied or not.
+/// This member's current period of leadership.
 struct Leading {
     term: Term,
-    /// It executes once this is applied.
+    /// The index that must be applied before the leader can execute commands.
     after: Index,
-    /// Present from then on.
+    /// The execution state, which exists once `ready_at` is applied.
     state: Option<LeaderState>,
 }
 
+/// The leader's state after all commands that it has executed, whether or not they are applied.
 struct LeaderState {
     sessions: Sessions,
     sequence: u64,
     now_ms: u64,
     digest: u64,
-    /// Its last entry with rows.
+    /// The index of the leader's last data entry.
     last: Index,
 }
 
-/// The core reads entries that left its memory from the log.
+/// Lets the Raft core read entries that are no longer in its cache from the log on disk.
 struct FromLog<'a>(&'a LogStore);
 
 impl ReadLog for FromLog<'_> {
@@ -140,10 +144,10 @@ impl ReadLog for FromLog<'_> {
     }
 }
 
-/// What a member is made of.
+/// The components from which a member is built.
 pub(super) struct Parts<E: Executor> {
     pub founder: MemberId,
-    /// The latest layout that this build knows.
+    /// The latest layout version that this build supports.
     pub layout: u32,
     pub limits: Limits,
     pub clock: Arc<dyn Clock>,
@@ -153,7 +157,7 @@ pub(super) struct Parts<E: Executor> {
     pub raft: Raft,
     pub log: LogStore,
     pub store: Arc<dyn Store>,
-    /// The same, for handles; an installed snapshot replaces both.
+    /// The same store, shared with the handles. Installing a snapshot replaces both.
     pub current: Arc<RwLock<Arc<dyn Store>>>,
     pub opener: Arc<dyn OpenStore>,
     pub tables: Vec<(Table, TableOptions)>,
@@ -165,11 +169,11 @@ pub(super) struct Parts<E: Executor> {
     pub standing: Arc<Standing>,
     pub metrics: Metrics,
     pub name: &'static str,
-    /// Keeps others out of the folder. Last, so that everything else is closed before.
+    /// The lock on the group's directory. It is the last field, so that it is released after everything else is closed.
     pub _lock: FolderLock,
 }
 
-/// See the module.
+/// Drives the Raft core: executes commands, persists and applies entries, and takes snapshots.
 pub(super) struct Member<E: Executor> {
     parts: Parts<E>,
     monitor: monitor::Monitor,
@@ -179,31 +183,31 @@ pub(super) struct Member<E: Executor> {
     pending: VecDeque<Pending<E::Hint>>,
     pending_bytes: usize,
     barriers: BTreeMap<ReadId, Barrier>,
-    /// Granted, in the order of their indexes' arrival: to be applied first.
+    /// Barriers that have received their read index, in order of arrival. Each completes once its index is applied.
     granted: Vec<(Index, Barrier)>,
-    /// Changes that admins asked for and that are not applied yet.
+    /// Admin requests that wait for their entry to be applied.
     changes: Vec<(EntryId, oneshot::Sender<Result<(), Error>>)>,
-    /// Bytes applied since the last snapshot was begun.
+    /// The bytes of entries applied since the last snapshot was started.
     unsaved_bytes: u64,
-    /// Up to here the log is cut.
+    /// The index up to which the log is compacted.
     cut: Index,
     snapshot_running: bool,
-    /// Another member asked for one, and there is none.
+    /// Whether another member has requested a snapshot while none exists.
     snapshot_wanted: bool,
     snapshot_thread: Option<JoinHandle<()>>,
-    /// What the role found wrong with the store.
+    /// A description of corruption that the role found in the store.
     damage: Option<String>,
-    /// Stores that snapshots replaced, and their folders, until nobody reads them any more.
+    /// Stores that were replaced by a snapshot, with their directories. They are deleted once they have no readers.
     retired: Vec<(Arc<dyn Store>, PathBuf)>,
 }
 
 impl<E: Executor> Drop for Member<E> {
-    /// Nothing uses the store once the member is gone.
+    /// Waits for the snapshot thread, so that nothing uses the store after the member is dropped.
     fn drop(&mut self) {
         if let Some(thread) = self.snapshot_thread.take()
             && thread.join().is_err()
         {
-            tracing::error!(group = self.parts.name, "the thread that took a snapshot panicked");
+            tracing::error!(group = self.parts.name, "the Raft snapshot thread panicked");
         }
     }
 }
@@ -246,7 +250,7 @@ impl<E: Executor> Member<E> {
         &self.parts.log
     }
 
-    /// The store in use, as it is replaced.
+    /// Returns the shared reference to the current store, which is updated when a snapshot is installed.
     pub fn current(&self) -> &Arc<RwLock<Arc<dyn Store>>> {
         &self.parts.current
     }
@@ -259,7 +263,7 @@ impl<E: Executor> Member<E> {
         &self.parts.standing
     }
 
-    /// Runs until it is told to end, or cannot go on.
+    /// Runs the member until it is shut down or a fatal error occurs.
     pub fn run(&mut self) -> Result<(), StopReason> {
         loop {
             let arrived = self.wait();
@@ -274,31 +278,31 @@ impl<E: Executor> Member<E> {
         }
     }
 
-    /// When it is to have a turn although nothing comes: at that boot time.
+    /// Returns the boot time at which the member needs an iteration even if no input arrives.
     pub fn next_due(&self) -> Option<Duration> {
         let check = self.monitor.next_due();
         Some(self.parts.raft.next_due().map_or(check, |due| due.min(check)))
     }
 
     fn wait(&self) -> Arrived<E::Command> {
-        // Commands held back by a bound go on as soon as what is pending is applied, which a turn of a group of one does; of others it
-        // comes with a message.
+        // Commands that `PENDING_BYTES_MAX` holds back continue once the pending entries are applied. A single-member
+        // group applies them in the same iteration. In a larger group, a follower's response wakes this thread.
         let now = self.parts.clock.boot();
         let due = self.next_due().map(|due| due.saturating_sub(now));
         self.parts.inbox.take(!self.may_execute(), due)
     }
 
-    /// Whether this member leads and has applied everything of earlier terms.
+    /// Returns whether this member is the leader and has applied all entries of earlier terms.
     fn executes(&self) -> bool {
         self.leading.as_ref().is_some_and(|leading| leading.state.is_some())
     }
 
-    /// Whether there is a command that can be executed now.
+    /// Returns whether a queued command can be executed now.
     fn may_execute(&self) -> bool {
         self.executes() && !self.commands.is_empty() && self.pending_bytes < PENDING_BYTES_MAX
     }
 
-    /// Answers what it can, then makes everything durable, so that the next start replays nothing.
+    /// Executes the queued commands as far as possible, then flushes the store so that the next start replays nothing.
     fn close(&mut self) -> Result<(), StopReason> {
         while self.may_execute() {
             self.turn(Arrived::default())?;
@@ -306,7 +310,7 @@ impl<E: Executor> Member<E> {
         Ok(self.parts.store.flush()?)
     }
 
-    /// Takes what arrived and does all that can be done without waiting.
+    /// Processes the inputs, and does all work that needs no waiting.
     pub fn turn(&mut self, arrived: Arrived<E::Command>) -> Result<(), StopReason> {
         let now = self.parts.clock.boot();
         self.parts.raft.tick(now);
@@ -331,13 +335,13 @@ impl<E: Executor> Member<E> {
         }
         let store = &self.parts.store;
         self.parts.reserve.look(self.parts.clock.boot(), || store.unflushed_bytes());
-        // Messages may have brought or ended leadership, and applied what execution waits for; where all was applied before, nothing
-        // else would say that execution may begin.
+        // The messages may have started or ended this member's leadership, or committed entries that execution waits
+        // for. `become_ready` is also called here because `apply` does not call it if all entries were already applied.
         self.carry_out()?;
         self.become_ready()?;
         self.check(now)?;
         if self.monitor.waiting.is_empty() && self.parts.reserve.is_short() {
-            // The time alone is no reason to use the space that is kept back.
+            // A periodic write of the time row does not justify using the reserved disk space.
             self.monitor.postpone_record(now);
         }
         if self.may_execute() || self.executes() && self.monitor.must_record(now) {
@@ -357,31 +361,32 @@ impl<E: Executor> Member<E> {
         Ok(())
     }
 
-    /// A member whose store does not read is of no use to a group that has others; alone it goes on with what does.
+    /// Stops a member with a corrupt store, so that it can recover from the other voters. A sole voter keeps serving
+    /// the data that is still readable.
     fn leave_if_damaged(&mut self) -> Result<(), StopReason> {
         match self.damage.take() {
             Some(detail) if !self.parts.raft.members().is_sole_voter(self.parts.raft.id()) => {
-                Err(StopReason::Store(ozone_kvstore::Error::Corrupt { attempted: "serve".into(), detail }))
+                Err(StopReason::Store(ozone_kvstore::Error::Corrupt { attempted: "serve a request".into(), detail }))
             }
             _ => Ok(()),
         }
     }
 
-    /// Asks for a barrier on behalf of those who wait.
+    /// Requests a read barrier from the Raft core for the reads and replies in `barrier`.
     fn barrier(&mut self, barrier: Barrier) {
         match self.parts.raft.read_barrier() {
             Ok(id) => {
                 self.barriers.insert(id, barrier);
             }
             Err(crate::core::Refused::Reads { max }) => {
-                let text = format!("{max} reads wait for a quorum already");
+                let text = format!("too many reads are waiting for a quorum: the maximum is {max}; retry later");
                 barrier.finish(Err(Error::new(ErrorCode::Overloaded, text)));
             }
             Err(_) => barrier.finish(Err(self.not_leader())),
         }
     }
 
-    /// Executes waiting commands and proposes their rows as one entry.
+    /// Executes queued commands and proposes their rows as one entry.
     fn execute(&mut self) -> Result<(), StopReason> {
         let limits = self.parts.limits;
         let bytes = limits.batch_bytes + limits.batch_slack_bytes;
@@ -439,7 +444,9 @@ impl<E: Executor> Member<E> {
             let mut effects = self.parts.executor.execute(&view, stamp, command)?;
             let size = effects.rows.size();
             if size > COMMAND_BYTES_MAX {
-                let text = format!("a change of {size} bytes; {COMMAND_BYTES_MAX} are the most: ask for less at once");
+                let text = format!(
+                    "the change of {size} bytes exceeds the maximum of {COMMAND_BYTES_MAX} bytes; split the request"
+                );
                 effects = Effects::refuse(Error::new(ErrorCode::TooLarge, text));
             }
             if !has_space && !effects.rows.is_empty() {
@@ -484,12 +491,12 @@ impl<E: Executor> Member<E> {
             let bytes = entry.len();
             match self.parts.raft.propose(entry) {
                 Ok(id) => {
-                    assert_eq!(id.index, number, "nothing else is proposed in between");
+                    assert_eq!(id.index, number, "no other entry is proposed during execution");
                     self.pending_bytes += bytes;
                     self.changes.extend(self.monitor.waiting.drain(..).map(|answer| (id, answer)));
                     self.pending.push_back(Pending { id, fence, digest, batch, bytes, waiters, hints });
                 }
-                // Leadership is being handed over: what was just executed never was.
+                // A leadership transfer is in progress, so discard the effects that were just computed.
                 Err(refused) => {
                     let error = Error::new(ErrorCode::NotLeader, refused.to_string());
                     waiters.into_iter().chain(unchanged).for_each(|waiter| waiter.fail(&error));
@@ -504,7 +511,7 @@ impl<E: Executor> Member<E> {
         Ok(())
     }
 
-    /// Does what the core asks for until it asks for nothing more.
+    /// Processes the Raft core's outputs until it has no more work.
     fn carry_out(&mut self) -> Result<(), StopReason> {
         loop {
             let output = self.parts.raft.output(&FromLog(&self.parts.log))?;
@@ -541,7 +548,8 @@ impl<E: Executor> Member<E> {
                     None => barrier.finish(Err(self.not_leader())),
                 }
             }
-            // ORDER: after the reads. Those that were granted just before the end of its leadership end with it.
+            // ORDER: handle the role change after the reads, so that reads granted just before leadership was lost fail
+            // too.
             if let Some(role) = output.role {
                 self.take_role(role)?;
             }
@@ -557,7 +565,7 @@ impl<E: Executor> Member<E> {
         self.with_reserve(|log| log.append(hard_state, entries))
     }
 
-    /// Does something that needs space in the log; where there is none, again with what is kept back.
+    /// Runs a log operation that needs disk space. While the disk is full, releases part of the reserve and retries.
     fn with_reserve(&mut self, work: impl Fn(&mut LogStore) -> Result<(), LogError>) -> Result<(), LogError> {
         loop {
             match work(&mut self.parts.log) {
@@ -573,33 +581,38 @@ impl<E: Executor> Member<E> {
             && self.leading.as_ref().is_some_and(|leading| leading.term == raft.term())
             && raft.members().is_voter(raft.id())
         {
-            tracing::warn!(group = self.parts.name, "lost the quorum: a majority of the voters does not respond");
+            tracing::warn!(
+                group = self.parts.name,
+                "lost quorum: a majority of the voters is not responding; stepping down as leader"
+            );
+        } else if self.leading.is_some() && !matches!(role, Role::Leader { .. }) {
+            tracing::warn!(group = self.parts.name, term = %raft.term(), "lost leadership; stepping down");
         }
         match (role, &self.leading) {
             (Role::Leader { term, .. }, Some(leading)) if leading.term == term => return Ok(()),
             _ => self.stop_leading(),
         }
         if let Role::Leader { term, noop } = role {
-            tracing::info!(group = self.parts.name, %term, "leads");
+            tracing::info!(group = self.parts.name, %term, "became the Raft leader");
             self.leading = Some(Leading { term, after: noop, state: None });
         } else {
-            tracing::info!(group = self.parts.name, ?role, "does not lead");
+            tracing::info!(group = self.parts.name, ?role, "Raft role changed; this member is not the leader");
         }
         Ok(())
     }
 
-    /// Entries of this leader may or may not get committed by the next one.
+    /// Fails all requests that depend on this member's leadership. The next leader may or may not commit their entries.
     fn stop_leading(&mut self) {
         let (error, elsewhere) = (
             Error::new(ErrorCode::Unavailable, "leadership was lost before the change was applied"),
             self.not_leader(),
         );
         for waiter in self.pending.drain(..).flat_map(|pending| pending.waiters) {
-            // Whoever leads next knows whether a numbered call had its effect.
+            // A deduplicated call can be retried safely, because the next leader knows whether it took effect.
             let told = if waiter.numbered { &elsewhere } else { &error };
             waiter.fail(told);
         }
-        // What these answers saw may never come about: at its index another leader's entry may be applied.
+        // These replies may be based on entries that are never committed, because another leader may overwrite them.
         for (_, barrier) in self.granted.drain(..) {
             barrier.finish(Err(elsewhere.clone()));
         }
@@ -618,7 +631,7 @@ impl<E: Executor> Member<E> {
         }
     }
 
-    /// Forgets what it executed last and goes on once everything in the log is applied.
+    /// Discards the effects that were executed but not proposed, and pauses execution until the whole log is applied.
     fn lead_again_later(&mut self) {
         self.refuse_time_changes();
         let after = self.parts.raft.last().index;
@@ -632,7 +645,7 @@ impl<E: Executor> Member<E> {
         }
     }
 
-    /// Applies what is committed. Says whether there was anything.
+    /// Applies committed entries to the store. Returns whether there were any.
     fn apply(&mut self) -> Result<bool, StopReason> {
         let entries = self.parts.raft.take_committed(APPLY_BYTES_MAX, &FromLog(&self.parts.log))?;
         let Some(last) = entries.last().map(|entry| entry.id.index) else { return Ok(false) };
@@ -642,7 +655,10 @@ impl<E: Executor> Member<E> {
         for entry in entries {
             self.unsaved_bytes += entry.payload.size_bytes() as u64;
             if entry.id.index != self.parts.position.index().next() {
-                let text = format!("entry {} comes after entry {}", entry.id, self.parts.position.last);
+                let text = format!(
+                    "entry {} does not directly follow the last applied entry {}",
+                    entry.id, self.parts.position.last
+                );
                 return Err(StopReason::Invariant(text));
             }
             self.parts.position.last = entry.id;
@@ -690,7 +706,7 @@ impl<E: Executor> Member<E> {
                 }
             }
         }
-        // ORDER: rows and position in one batch, so that a replay begins right after them.
+        // ORDER: write the rows and the position in one batch, so that a replay starts right after these entries.
         self.parts.position.write(&mut all);
         self.parts.store.write(&all)?;
         if !done.is_empty() {
@@ -705,18 +721,19 @@ impl<E: Executor> Member<E> {
         Ok(true)
     }
 
-    /// A change that an admin asked for is applied.
+    /// Replies to the admin requests that were waiting for this entry to be applied.
     fn changed(&mut self, id: EntryId) {
         for (_, answer) in self.changes.extract_if(.., |(change, _)| *change == id) {
             let _gone = answer.send(Ok(()));
         }
     }
 
-    /// Whether an entry's rows count: executed in the entry's own term, right after what is applied. Checks that its leader had the same rows before.
+    /// Returns whether an entry's rows are valid: they were executed in the entry's own term, directly after the last
+    /// applied command. Fails if the leader's digest at that point differs from this member's.
     fn counts(&self, id: EntryId, fence: &Fence) -> Result<bool, StopReason> {
         let position = &self.parts.position;
         if fence.term != id.term || fence.first_sequence != position.sequence + 1 {
-            tracing::info!(group = self.parts.name, entry = %id, "an entry of a former leader is void");
+            tracing::info!(group = self.parts.name, entry = %id, "skipped a void entry of a former leader");
             return Ok(false);
         }
         if fence.digest != position.digest {
@@ -725,7 +742,7 @@ impl<E: Executor> Member<E> {
         Ok(true)
     }
 
-    /// A leader executes once everything of earlier terms is applied.
+    /// Lets a leader start executing commands once it has applied all entries of earlier terms.
     fn become_ready(&mut self) -> Result<(), StopReason> {
         let applied = self.parts.position.index();
         if self.leading.as_ref().is_none_or(|leading| leading.state.is_some() || applied < leading.after) {
@@ -735,7 +752,7 @@ impl<E: Executor> Member<E> {
         sessions.rewind(self.lead_time()?);
         let position = &self.parts.position;
         if let Some(leading) = &mut self.leading {
-            assert!(self.overlay.is_empty(), "what a leader executed is applied before it executes anew");
+            assert!(self.overlay.is_empty(), "the overlay is empty when a leader starts executing");
             leading.state = Some(LeaderState {
                 sessions,
                 sequence: position.sequence,
@@ -744,9 +761,13 @@ impl<E: Executor> Member<E> {
                 last: position.index(),
             });
             if position.sequence == 0 && position.layout < self.parts.layout {
-                // A new group has no rows of an older layout. Where this is refused an admin is needed.
+                // A new group has no rows in an older layout, so it upgrades immediately. If that fails, an admin must
+                // finalize the upgrade.
                 if let Err(refused) = self.parts.raft.change_layout(self.parts.layout) {
-                    tracing::warn!(group = self.parts.name, %refused, "the group stays with its first layout");
+                    tracing::warn!(
+                        group = self.parts.name, error = %refused,
+                        "failed to raise the layout version of the new group; run `finalizeupgrade`"
+                    );
                 }
             }
         }
@@ -762,13 +783,14 @@ impl<E: Executor> Member<E> {
         }
     }
 
-    /// LIMIT: commands that wait for a turn.
+    /// LIMIT: rejects the newest commands if more than `queue_max` are queued.
     fn refuse_beyond_bound(&mut self) {
         let max = self.parts.limits.queue_max;
         while self.commands.len() > max
             && let Some(proposal) = self.commands.pop_back()
         {
-            let error = Error::new(ErrorCode::Overloaded, format!("{max} changes wait for the log already"));
+            let error =
+                Error::new(ErrorCode::Overloaded, format!("too many queued writes: the maximum is {max}; retry later"));
             let _gone = proposal.answer.send(Err(error));
         }
     }
@@ -785,18 +807,19 @@ impl<E: Executor> Member<E> {
 
     fn not_leader(&self) -> Error {
         let mut error =
-            Error::new(ErrorCode::NotLeader, format!("this member of the {} group does not lead", self.parts.name));
+            Error::new(ErrorCode::NotLeader, format!("this member of the {} group is not the leader", self.parts.name));
         error.leader = self.parts.raft.leader().and_then(|leader| self.parts.transport.address(leader));
         error
     }
 
-    /// Readers need not ask while this member leads, has applied everything of earlier terms, and nobody else can lead.
+    /// Publishes the leader lease, during which reads need no barrier. It applies only once this leader has applied all
+    /// entries of earlier terms.
     fn tell_lease(&self) {
         let ready = self.leading.as_ref().is_some_and(|leading| leading.state.is_some());
         self.parts.standing.set_lease(self.parts.raft.lease_until().filter(|_| ready));
     }
 
-    /// Makes public how it stands.
+    /// Publishes this member's state to the handles and the metrics.
     fn tell(&self) {
         self.tell_lease();
         let leading = self.leading.as_ref();
@@ -817,7 +840,7 @@ impl<E: Executor> Member<E> {
         self.parts.clock.boot().saturating_sub(started).as_secs_f64()
     }
 
-    /// Tells everybody who waits that it stopped.
+    /// Fails all waiting requests because the member has stopped.
     pub fn fail_all(&mut self, error: &Error) {
         for pending in self.pending.drain(..) {
             pending.waiters.into_iter().for_each(|waiter| waiter.fail(error));

@@ -1,4 +1,4 @@
-//! The member's regular look at the clocks and at the other members, and the logs and metrics that follow from it.
+//! Periodically checks the clocks and the other members, and reports the results in logs and metrics.
 
 use std::time::Duration;
 
@@ -13,30 +13,30 @@ use crate::group::health::{Health, Peers};
 use crate::group::time::{OtherClocks, Reading, Refusal, TimeChange, TimeRow, TimeState, Timekeeper};
 use crate::group::{GroupStatus, MemberHealth, StopReason};
 
-/// The least time between two checks.
+/// The minimum time between two checks.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// An idle member wakes up for a check after this time.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
-/// How often a leader writes the confirmed time to the log, which bounds what a restart forgets.
+/// How often a leader writes the confirmed time to the log, which limits how much of it a restart loses.
 const RECORD_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the reading of a witness's clock is used.
 const WITNESS_TTL: Duration = Duration::from_secs(3);
-/// A group without a leader is logged after this time, which is longer than an ordinary election.
+/// How long a group may be without a leader before an error is logged. This is longer than a normal election.
 const LEADERLESS_MAX: Duration = Duration::from_secs(3);
-/// How often a lasting problem is logged again.
+/// How often a persistent problem is logged again.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The state of the checks. All times are boot times.
+/// The state of the periodic checks. All times are readings of the boot clock.
 pub(super) struct Monitor {
     pub time: Timekeeper,
     pub peers: Peers,
     witness: Option<(Duration, i64)>,
     checked_at: Option<Duration>,
-    /// The next entry with commands must carry the time row.
+    /// Whether the next data entry must include the time row.
     pub row_stale: bool,
-    /// When the leader writes the time row even without commands.
+    /// When the leader must write the time row even if there are no commands.
     record_due: Duration,
-    /// Admins who wait for the next time row to be applied.
+    /// Admin requests that wait for the next time row to be applied.
     pub waiting: Vec<oneshot::Sender<Result<()>>>,
     led_at: Duration,
     /// The conditions that were logged last, and when.
@@ -66,7 +66,7 @@ impl Monitor {
         }
     }
 
-    /// Returns when the member needs a turn for the next check.
+    /// Returns when the member needs an iteration for the next check.
     pub fn next_due(&self) -> Duration {
         self.checked_at.unwrap_or_default() + CHECK_INTERVAL_MAX
     }
@@ -76,7 +76,7 @@ impl Monitor {
         !self.waiting.is_empty() || now >= self.record_due
     }
 
-    /// Notes that the time row was written, or that the disk has no space for it.
+    /// Restarts the interval after the time row was written, or was skipped because the disk is full.
     pub fn postpone_record(&mut self, now: Duration) {
         self.record_due = now + RECORD_INTERVAL;
     }
@@ -87,7 +87,7 @@ impl<E: Executor> Member<E> {
         Reading::of(&*self.parts.clock)
     }
 
-    /// Takes another member's report with the offset of its clock, or the reason why there is no report.
+    /// Handles another member's report and the offset of its clock, or the reason why the request for it failed.
     pub(super) fn peer_reported(&mut self, member: MemberId, report: Result<(Report, Option<i64>), String>) {
         match report {
             Ok((report, clock)) => {
@@ -116,7 +116,7 @@ impl<E: Executor> Member<E> {
         let voters: Vec<i64> = members.voters().iter().filter_map(|id| self.monitor.peers.clock(*id, now)).collect();
         let witness = match E::EXPIRES_DATA {
             true => self.monitor.witness.filter(|(at, _)| now <= *at + WITNESS_TTL).map(|(_, offset)| offset),
-            // Nobody supplies a witness, and a date that is too late destroys nothing.
+            // Such a role has no witness. It can trust its own clock, because a date that is too late deletes nothing.
             false => Some(reading.offset_of(reading.wall_ms)),
         };
         let witness = witness.filter(|_| members.voters().len() == 1);
@@ -124,7 +124,7 @@ impl<E: Executor> Member<E> {
         self.monitor.time.update(reading, OtherClocks { voters: &voters, quorum, witness });
     }
 
-    /// Takes over the group's time when this member begins to execute. Returns the date.
+    /// Takes over the group's time when this member starts executing commands. Returns the current date.
     pub(super) fn lead_time(&mut self) -> Result<u64, StopReason> {
         let now = self.parts.clock.boot();
         self.load_time()?;
@@ -142,12 +142,15 @@ impl<E: Executor> Member<E> {
         time.now_ms
     }
 
-    /// Carries out an admin's statement about the time. The admin is answered once the time row is applied.
+    /// Confirms or repairs the time at an admin's request. The reply is sent once the time row is applied.
     pub(super) fn change_time(&mut self, change: TimeChange, admin_ms: u64, answer: oneshot::Sender<Result<()>>) {
         let now = self.reading();
         let refusal = match self.executes().then(|| self.monitor.time.change(change, admin_ms, now)) {
             Some(Ok(())) => {
-                tracing::warn!(group = self.parts.name, ?change, time = %Utc::from_ms(admin_ms), "an admin set the time");
+                tracing::warn!(
+                    group = self.parts.name, ?change, time = %Utc::from_ms(admin_ms),
+                    "an admin set the group's time"
+                );
                 self.publish_time();
                 return self.monitor.waiting.push(answer);
             }
@@ -165,7 +168,7 @@ impl<E: Executor> Member<E> {
         let _gone = answer.send(Err(refusal));
     }
 
-    /// Compares the clocks and the members, if the last check was long enough ago.
+    /// Checks the clocks and the members' health, unless the last check was too recent.
     pub(super) fn check(&mut self, now: Duration) -> Result<(), StopReason> {
         if self.monitor.checked_at.is_some_and(|at| now < at + CHECK_INTERVAL_MIN) {
             return Ok(());
@@ -209,12 +212,13 @@ impl<E: Executor> Member<E> {
         metrics.time_confirmed.set(u8::from(conditions.time.is_none()));
         metrics.clock_offset.set((status.clock_ms as f64 - status.time.now_ms as f64) / 1000.0);
         let (logged, at) = &self.monitor.logged;
-        // Members that start together are briefly unreachable, so only the time is logged from the first moment.
+        // Members that start together are briefly unreachable, so only a time problem is logged immediately.
         let is_news = conditions.time != logged.time || conditions != *logged && now >= *at + CHECK_INTERVAL_MAX;
         let is_fine = conditions == Conditions::default();
         if is_news || !is_fine && now >= *at + REMINDER_INTERVAL {
             let obstacles = problems.obstacles.iter().filter(|_| conditions.leaderless);
-            obstacles.chain(&problems.warnings).for_each(|problem| tracing::warn!(group = name, "{problem}"));
+            obstacles.for_each(|problem| tracing::error!(group = name, "{problem}"));
+            problems.warnings.iter().for_each(|problem| tracing::warn!(group = name, "{problem}"));
             if is_fine {
                 tracing::info!(group = name, "all members are healthy and the time is confirmed");
             }

@@ -1,4 +1,4 @@
-//! A member's snapshots: taking them and cutting the log behind them; fetching another member's and putting it in the place of the state.
+//! Takes snapshots and compacts the log, and fetches and installs snapshots from other members.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,20 +10,22 @@ use super::{Keeper, Member};
 use crate::core::{Fetch, SnapshotMark};
 use crate::executor::Executor;
 
-/// Bytes that a snapshot takes beside what it has the store write: links, and a few small files.
+/// The disk space in bytes that a snapshot needs in addition to the store's flush, for hard links and a few small
+/// files.
 const SNAPSHOT_ROOM: u64 = 256 << 10;
-/// LIMIT: how many times `kept_log_bytes` a leader keeps for a member that answers and is catching up.
+/// LIMIT: the multiple of `kept_log_bytes` that a leader retains for a reachable member that is catching up.
 const KEPT_FOR_REACHABLE_FACTOR: u64 = 32;
 
 impl<E: Executor> Member<E> {
-    /// Begins a snapshot where the log has grown enough since the last.
+    /// Starts a snapshot if the log has grown enough since the last one, or if another member has requested one.
     pub(super) fn take_snapshot(&mut self) -> Result<(), StopReason> {
         let grown = self.unsaved_bytes >= self.parts.limits.snapshot_log_bytes
             && self.parts.position.index() > self.parts.raft.snapshot().last.index;
         if self.snapshot_running || !(grown || self.snapshot_wanted) {
             return Ok(());
         }
-        // It flushes the store, which takes no more rows where that fails.
+        // A snapshot flushes the store, and a store whose flush fails accepts no more writes. So ensure the space
+        // first.
         let needed = || self.parts.store.unflushed_bytes() + SNAPSHOT_ROOM;
         if self.parts.reserve.is_short() && !self.parts.reserve.make_room(needed()) {
             return Ok(());
@@ -60,21 +62,22 @@ impl<E: Executor> Member<E> {
         }
     }
 
-    /// A snapshot is whole: the log can be cut behind it.
+    /// Handles a finished snapshot, after which the log can be compacted.
     pub(super) fn snapshot_taken(&mut self, taken: Taken) -> Result<(), StopReason> {
         self.snapshot_running = false;
         taken.result?;
         let index = taken.position.index();
         self.parts.raft.snapshot_taken(index);
-        // With one of its own nobody's half is of use, and perhaps none is ever fetched again.
+        // A partial fetch is useless once this member has its own snapshot, and no later fetch may ever clean it up.
         if !self.parts.raft.is_fetching() {
             self.parts.folders.forget_partial(None)?;
         }
-        tracing::info!(group = self.parts.name, entry = %taken.position.last, "took a snapshot");
+        tracing::info!(group = self.parts.name, entry = %taken.position.last, "took a Raft snapshot");
         Ok(())
     }
 
-    /// Cuts the log behind the latest snapshot, but for what a member still needs that was away, or is fetching a snapshot: else it would have to fetch another one right after it.
+    /// Compacts the log up to the latest snapshot. Within limits, retains the entries that an offline member or one
+    /// that is fetching a snapshot still needs, because that member would otherwise need another snapshot right away.
     pub(super) fn cut_log(&mut self) -> Result<(), StopReason> {
         let (bytes, kept) = (self.parts.log.disk_bytes(), self.parts.limits.kept_log_bytes);
         let index = if bytes > kept.saturating_mul(KEPT_FOR_REACHABLE_FACTOR) || self.parts.reserve.is_short() {
@@ -94,10 +97,10 @@ impl<E: Executor> Member<E> {
         Ok(())
     }
 
-    /// Has another member's snapshot copied beside the state in use.
+    /// Starts fetching another member's snapshot, without touching the current store.
     pub(super) fn fetch_snapshot(&mut self, fetch: &Fetch) -> Result<(), StopReason> {
         let parts = &self.parts;
-        tracing::info!(group = parts.name, from = %fetch.from, entry = %fetch.mark.last, "fetches a snapshot");
+        tracing::info!(group = parts.name, from = %fetch.from, entry = %fetch.mark.last, "fetching a Raft snapshot");
         let folder = parts.folders.fetch_folder(fetch.from)?;
         let (folders, opener, tables) = (parts.folders.clone(), parts.opener.clone(), parts.tables.clone());
         let (inbox, place) = (parts.inbox.clone(), folder.clone());
@@ -114,7 +117,7 @@ impl<E: Executor> Member<E> {
         Ok(())
     }
 
-    /// A fetch ended.
+    /// Handles the result of a snapshot fetch.
     pub(super) fn snapshot_fetched(&mut self, fetched: Result<Position, String>) -> Result<(), StopReason> {
         match fetched {
             Ok(position) => {
@@ -123,18 +126,18 @@ impl<E: Executor> Member<E> {
                 }
             }
             Err(error) => {
-                // The leader's next offer begins anew, with what is there already.
-                tracing::warn!(group = self.parts.name, error, "no snapshot could be fetched");
+                // The leader's next offer restarts the fetch, which reuses the files that are already complete.
+                tracing::warn!(group = self.parts.name, error, "failed to fetch a Raft snapshot; will retry");
                 self.parts.raft.snapshot_failed();
             }
         }
         Ok(())
     }
 
-    /// Puts the fetched snapshot, whose place is `mark`, in the place of log and state.
+    /// Replaces the log and the store with the fetched snapshot at `mark`.
     pub(super) fn install(&mut self, mark: &SnapshotMark) -> Result<(), StopReason> {
         let before = self.parts.folders.store()?;
-        // ORDER: from here on a start, too, begins with the fetched snapshot.
+        // ORDER: once the log is reset, a restart also uses the fetched snapshot.
         self.parts.log.reset(mark.last)?;
         self.parts.folders.finish_install(mark.last)?;
         let position = self.parts.folders.latest()?.filter(|position| position.last == mark.last);
@@ -146,11 +149,11 @@ impl<E: Executor> Member<E> {
         let old = std::mem::replace(&mut self.parts.store, store);
         self.retired.push((old, before));
         self.unsaved_bytes = self.parts.log.disk_bytes();
-        tracing::info!(group = self.parts.name, entry = %mark.last, "installed a snapshot");
+        tracing::info!(group = self.parts.name, entry = %mark.last, "installed a Raft snapshot");
         Ok(())
     }
 
-    /// Removes stores that were replaced, once nobody has them open.
+    /// Deletes the replaced stores that no longer have readers.
     pub(super) fn remove_retired(&mut self) -> Result<(), StopReason> {
         if self.retired.is_empty() {
             return Ok(());
