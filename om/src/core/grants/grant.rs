@@ -1,11 +1,11 @@
-//! Block grants: who may commit which blocks, and what becomes of the rest.
+//! Block grants, which record the blocks that each writer may commit. Unused blocks are freed when the grant ends.
 //!
 //! ```text
 //! acquire ──> live ── renew ──> live
 //!              ├── commit: a block is used, once
 //!              └── release, expire ──> ended: ids not used go to `deleted`
 //! ```
-//! A grant ends by a logged command only. So a commit is judged by whether the row is there, never by a clock.
+//! Only a logged command ends a grant. A commit therefore checks that the grant's row exists, and never reads a clock.
 
 use std::collections::BTreeSet;
 
@@ -23,15 +23,17 @@ use crate::tables::encode;
 use crate::tables::grant::{self, BLOCKS_MAX, GrantRow};
 use crate::tables::meta::{self, Fact};
 
-/// LIMIT: live grants of all writers. Writers release spent grants, so the count follows the uploads in progress.
+/// LIMIT: live grants of all writers. Writers release exhausted grants, so the count is proportional to the number of
+/// uploads in progress.
 pub const GRANT_COUNT_MAX: u64 = 1 << 20;
 
-/// The grant ended or never was; other holders' grants are answered the same, so that nobody learns of them.
+/// Returns the error for a grant that has ended or never existed. Another writer's grant gets the same error, so that
+/// callers cannot discover which grants exist.
 pub(crate) fn gone(grant: GrantId) -> Error {
-    Error::new(ErrorCode::GrantExpired, format!("grant {grant} has ended, or is not this writer's"))
+    Error::new(ErrorCode::GrantExpired, format!("grant {grant} has expired or belongs to another writer"))
 }
 
-/// The writer's own grant.
+/// Returns the row of a grant that `holder` holds, or `GrantExpired` if there is no such grant.
 pub(crate) fn own(tx: &Tx<'_>, grant: GrantId, holder: ClientId) -> Result<GrantRow, Stop> {
     match grant::get(tx.view, grant)? {
         Some(row) if row.holder == holder.as_bytes().as_slice() => Ok(row),
@@ -39,7 +41,7 @@ pub(crate) fn own(tx: &Tx<'_>, grant: GrantId, holder: ClientId) -> Result<Grant
     }
 }
 
-/// Makes a grant.
+/// Creates a grant for the block ranges in the command.
 pub(crate) fn acquire(tx: &mut Tx<'_>, acquire: AcquireGrant) -> Result<Op, Stop> {
     let row = GrantRow {
         holder: acquire.holder.as_bytes().to_vec().into(),
@@ -50,30 +52,30 @@ pub(crate) fn acquire(tx: &mut Tx<'_>, acquire: AcquireGrant) -> Result<Op, Stop
     };
     let count = row.count();
     if count == 0 || count > BLOCKS_MAX {
-        return Err(Error::invalid(format!("a grant of {count} blocks; 1 to {BLOCKS_MAX} are possible")).into());
+        return Err(Error::invalid(format!("a grant must have 1 to {BLOCKS_MAX} blocks, not {count}")).into());
     }
     let mut containers: Vec<u64> = row.ranges.iter().map(|range| range.container).collect();
     containers.sort_unstable();
     containers.dedup();
     if containers.len() != row.ranges.len() {
-        return Err(Error::internal("a grant with two ranges of one container").into());
+        return Err(Error::internal("cannot create a grant with two ranges in the same container").into());
     }
     let live = meta::get(tx.view, Fact::Grants)?;
     if live >= GRANT_COUNT_MAX {
-        let message = format!("there are {live} live grants; {GRANT_COUNT_MAX} are the most");
+        let message = format!("cannot create a grant: {live} grants are live, and the maximum is {GRANT_COUNT_MAX}");
         return Err(Error::new(ErrorCode::Overloaded, message).with_retry(RetryClass::Same).into());
     }
     let id = GrantId(tx.stamp.sequence);
     tx.batch.put(grant::TABLE, grant::key(id).to_vec(), encode(&row));
     meta::put(&mut tx.batch, Fact::Grants, live + 1);
-    // Otherwise the expiry loop already waits for an earlier grant.
+    // If other grants exist, the expiry loop is already waiting for one that expires earlier.
     if live == 0 {
         tx.hints.push(Hint::Grants);
     }
     Ok(Op::Grant(describe(id, &row, acquire.min_replicas)))
 }
 
-/// Lets a grant live on.
+/// Extends a grant to at least `ttl_ms` from now.
 pub(crate) fn renew(tx: &mut Tx<'_>, holder: ClientId, id: GrantId, life_ms: u64) -> Result<Op, Stop> {
     let mut row = own(tx, id, holder)?;
     row.expires_ms = row.expires_ms.max(tx.stamp.now_ms.saturating_add(life_ms));
@@ -82,7 +84,7 @@ pub(crate) fn renew(tx: &mut Tx<'_>, holder: ClientId, id: GrantId, life_ms: u64
     Ok(Op::Grant(describe(id, &row, min_replicas)))
 }
 
-/// Ends a grant. One that has ended already is released all the same.
+/// Ends a grant. Releasing a grant that has already ended succeeds.
 pub(crate) fn release(tx: &mut Tx<'_>, holder: ClientId, id: GrantId) -> Result<Op, Stop> {
     match own(tx, id, holder) {
         Ok(row) => end(tx, &[(id, row)])?,
@@ -92,7 +94,7 @@ pub(crate) fn release(tx: &mut Tx<'_>, holder: ClientId, id: GrantId) -> Result<
     Ok(empty())
 }
 
-/// Ends those of the grants whose time is over.
+/// Ends each grant in `ids` that has reached its expiry time.
 pub(crate) fn expire(tx: &mut Tx<'_>, ids: &[GrantId]) -> Result<Op, Stop> {
     let mut over = Vec::new();
     for id in ids.iter().copied().collect::<BTreeSet<_>>() {
@@ -105,7 +107,7 @@ pub(crate) fn expire(tx: &mut Tx<'_>, ids: &[GrantId]) -> Result<Op, Stop> {
     Ok(empty())
 }
 
-/// Takes note of the higher epoch that the SCM logged for a container.
+/// Records in a grant the higher epoch that the SCM logged for one of its containers.
 pub(crate) fn record_epoch(
     tx: &mut Tx<'_>,
     holder: ClientId,
@@ -119,18 +121,18 @@ pub(crate) fn record_epoch(
         return Err(Error::new(ErrorCode::InvalidBlock, message).into());
     };
     if epoch < range.epoch {
-        let message =
-            format!("epoch {epoch} of container {container} is below {}, under which it was granted", range.epoch);
+        let message = format!("epoch {epoch} of container {container} is older than the granted epoch {}", range.epoch);
         return Err(Error::new(ErrorCode::StaleEpoch, message).into());
     }
-    // Epochs only grow: a report that comes late changes nothing.
+    // Epochs only increase, so a late report changes nothing.
     range.epoch_raised = range.epoch_raised.max(epoch - range.epoch);
     let epoch = range.epoch_now();
     tx.batch.put(grant::TABLE, grant::key(id).to_vec(), encode(&row));
     Ok(Op::FailedWrite(om::FailedWriteReply { epoch, seal_token: None, members: Vec::new() }))
 }
 
-/// A grant as the wire has it, without tokens and addresses: the service adds them, so that neither is logged.
+/// Converts a grant to its wire form, without tokens and addresses. The service adds them later, which keeps both out
+/// of the Raft log.
 fn describe(id: GrantId, row: &GrantRow, min_replicas: u32) -> om::Grant {
     let ranges = row.ranges.iter().map(|range| BlockRange {
         container: range.container,
@@ -149,6 +151,7 @@ fn describe(id: GrantId, row: &GrantRow, min_replicas: u32) -> om::Grant {
     }
 }
 
+/// Removes the grants and frees their unused blocks.
 fn end(tx: &mut Tx<'_>, grants: &[(GrantId, GrantRow)]) -> Result<(), Stop> {
     if grants.is_empty() {
         return Ok(());

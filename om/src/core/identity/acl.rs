@@ -1,14 +1,20 @@
-//! Who may do what with volumes, buckets and keys (Apache Ozone's native ACLs): what is neither owned nor given is denied.
+//! Apache Ozone's native ACLs for volumes, buckets, prefixes and keys. Access is denied unless the caller owns the
+//! target or an ACL grants the permission.
 //!
 //! ```text
-//!   volume   the right itself; to make a bucket in it: WRITE
-//!   bucket   READ on its volume, and the right itself
-//!   key      READ on volume and bucket (to write: WRITE on the bucket), the same on the longest prefix that has a list, and the right itself on the key
+//!   target   required permissions
+//!   volume   the requested permission; WRITE to create a bucket in the volume
+//!   bucket   READ on the volume, and the requested permission on the bucket
+//!   key      READ on the volume;
+//!            READ (for writes: WRITE) on the bucket and on the longest prefix that has an ACL;
+//!            except for writes, the requested permission on the key
 //! ```
-//! Whom the rules of S3 let do something needs no right from the lists of bucket and key, but the volume's: an admin's word about the whole of it stands.
+//! A request that the S3 gateway has authorized skips the ACLs of the bucket and key. It must still pass the volume's
+//! ACL, so that a bucket owner cannot override an admin's decision about the whole volume.
 //!
-//! Admins may do everything, and so may owners with what is theirs and all that is in it. A right on a directory covers what is in it where that is moved or deleted as a whole: such a
-//! change is one step, however much it is.
+//! Admins have all permissions. Owners have all permissions on their volume or bucket and everything in it. Renaming or
+//! deleting a whole directory needs a permission only on the directory, because the change is a single step regardless
+//! of the directory's size.
 
 use std::sync::Arc;
 
@@ -37,16 +43,16 @@ use crate::tables::encode;
 use crate::tables::key::KeyRow;
 use crate::tables::volume::{self, VolumeRow};
 
-/// What has a list.
+/// A resource that can have an ACL.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Object {
     /// A volume.
     Volume(VolumeName),
     /// A bucket.
     Bucket(Address),
-    /// A key or directory, or an earlier version of a key.
+    /// A key, a directory, or a specific version of a key.
     Key(Address, KeyName, Option<VersionId>),
-    /// All keys that begin so; it ends in `/`.
+    /// All keys that start with a prefix. The prefix ends in `/`.
     Prefix(Address, KeyName),
 }
 
@@ -61,23 +67,23 @@ impl std::fmt::Display for Object {
     }
 }
 
-/// A right that an operation needs.
+/// A permission that an operation requires on a target.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Need {
-    /// On what.
+    /// The resource that the operation accesses.
     pub object: Object,
-    /// Which.
+    /// The required permission.
     pub right: Right,
 }
 
-/// A change of a list.
+/// A change to an ACL.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AclChange {
-    /// Gives more rights.
+    /// Adds permissions.
     Add(Vec<Entry>),
-    /// Takes rights away.
+    /// Removes permissions.
     Remove(Vec<Entry>),
-    /// Replaces the whole list.
+    /// Replaces the whole ACL.
     Set(Vec<Entry>),
 }
 
@@ -89,7 +95,8 @@ fn is_given(by: &Caller, owner: &str, list: &[AclRow], right: Right) -> bool {
     owns(by, owner) || list.iter().any(|row| row.gives(&by.user, &by.groups, right))
 }
 
-/// Whether a volume lets somebody in. That of a tenant does so with its users, who make their buckets there.
+/// Returns whether the caller has `right` on a volume. A tenant's users implicitly have READ, WRITE and LIST on the
+/// tenant's volume, because they create their buckets there.
 fn volume_gives(view: &dyn Read, by: &Caller, name: &str, row: &VolumeRow, right: Right) -> Result<bool, Stop> {
     if is_given(by, &row.owner, &row.acl, right) {
         return Ok(true);
@@ -99,13 +106,14 @@ fn volume_gives(view: &dyn Read, by: &Caller, name: &str, row: &VolumeRow, right
 }
 
 fn denied(by: &Caller, right: Right, on: &Object) -> Stop {
-    Error::new(ErrorCode::PermissionDenied, format!("user `{}` has no right {right} on {on}", by.user)).into()
+    Error::new(ErrorCode::PermissionDenied, format!("user `{}` lacks permission {right} on {on}", by.user)).into()
 }
 
-/// Judges a need. What is not there is passed: the operation says so.
+/// Checks that the caller has the required access. The check passes if the target does not exist, so that the operation
+/// itself reports the missing target.
 ///
 /// # Errors
-/// `PermissionDenied`, which names the right that is missing and on what.
+/// `PermissionDenied`, which names the missing permission and its target.
 pub(crate) fn require(view: &NamespaceView<'_>, by: &Caller, need: &Need) -> Result<(), Stop> {
     if by.admin {
         return Ok(());
@@ -133,7 +141,7 @@ pub(crate) fn require(view: &NamespaceView<'_>, by: &Caller, need: &Need) -> Res
     }
     let Some(bucket) = bucket::get(view, address.volume.as_str(), address.bucket.as_str())? else { return Ok(()) };
     let owns_volume = owns(by, &volume.owner);
-    // These are about the name; all others are about what it leads to.
+    // On a bucket link, these permissions apply to the link itself. All others apply to the bucket that it points to.
     let of_name = matches!(right, Right::Create | Right::Delete | Right::ReadAcl | Right::WriteAcl);
     if let Some(real) = link::target(&bucket)?
         && !(of_name && matches!(need.object, Object::Bucket(_)))
@@ -148,12 +156,12 @@ pub(crate) fn require(view: &NamespaceView<'_>, by: &Caller, need: &Need) -> Res
         };
         return match link::follow(view, address) {
             Ok(_) => require(view, by, &Need { object, right }),
-            // It leads nowhere, or back to itself.
+            // The link is dangling or part of a cycle.
             Err(Stop::Refused(_)) => Ok(()),
             Err(stop) => Err(stop),
         };
     }
-    // Owners of a volume own what is in it, and not what its links lead to.
+    // A volume's owner owns the buckets in the volume, but not the targets of its links, which were checked above.
     if owns_volume || by.judged {
         return Ok(());
     }
@@ -173,7 +181,7 @@ pub(crate) fn require(view: &NamespaceView<'_>, by: &Caller, need: &Need) -> Res
             match acl::get(view, BucketId(bucket.id), prefix.as_bytes())? {
                 Some(row) if !is_given(by, &row.owner, &row.acl, right) => Err(denied(by, right, &need.object)),
                 Some(_) => Ok(()),
-                // Whoever makes it would shut others out.
+                // Creating a prefix ACL can lock other users out, so it requires the same permission on the bucket.
                 None => on_bucket(right),
             }
         }
@@ -196,12 +204,12 @@ pub(crate) fn require(view: &NamespaceView<'_>, by: &Caller, need: &Need) -> Res
 }
 
 impl Tx<'_> {
-    /// Judges a need that only shows while a command is at work; where lists are in force.
+    /// Checks access to a target that is known only while the command executes. Passes if ACLs are disabled.
     pub fn allows(&self, need: &Need) -> Result<(), Stop> {
         if self.settings.acl_enabled { require(self.view, &self.by, need) } else { Ok(()) }
     }
 
-    /// The caller as the owner of a row: none where that is the bucket's.
+    /// Returns the owner to store in a new row: the caller, or an empty string if the caller owns the bucket.
     pub fn own(&self, bucket: &BucketRow) -> String {
         if self.by.user == bucket.owner { String::new() } else { self.by.user.clone() }
     }
@@ -211,7 +219,7 @@ fn owner_of<'a>(row: &'a KeyRow, bucket: &'a BucketRow) -> &'a str {
     if row.owner.is_empty() { &bucket.owner } else { &row.owner }
 }
 
-/// The key or directory, or the version, as it is shown to those who ask for it.
+/// Returns the row of the key, directory or version that a lookup of `key` would return.
 fn find(
     view: &NamespaceView<'_>,
     bucket: &BucketRow,
@@ -223,7 +231,7 @@ fn find(
     }
     let found = snapshot::resolve(view, bucket, key.as_bytes()).and_then(|at| {
         match Snapshottable::of_folder(view, bucket, key.as_bytes())? {
-            // `.snapshot` is guarded as its directory is; the bucket's own has no list.
+            // `.snapshot` has the ACL of its parent directory. The bucket's root directory has no ACL.
             Some(of) => Ok(Some(of.row).filter(|row| row.directory != 0)),
             None if at.path.is_empty() => Ok(None),
             None => Ok(tree::find_either(view, bucket, &at.path, at.moment)?.map(|entry| entry.row)),
@@ -231,13 +239,16 @@ fn find(
     });
     match found {
         Ok(found) => Ok(found),
-        // The operation says what is wrong with the name.
+        // The operation itself reports the invalid name.
         Err(Stop::Refused(_)) => Ok(None),
         Err(stop) => Err(stop),
     }
 }
 
-/// Whether the longest prefix that has a list gives a right, of a key as it is called without `.snapshot/NAME/`. A directory is below the prefix of its own name.
+/// Returns whether the longest prefix of `key` that has an ACL grants `right`.
+///
+/// A path into a snapshot is matched without its `.snapshot/NAME/` component. A directory is matched with a trailing
+/// slash, so a prefix ACL covers the directory of the same name.
 fn prefixes_give(
     view: &NamespaceView<'_>,
     by: &Caller,
@@ -267,7 +278,8 @@ fn prefixes_give(
     if bucket.layout() == Layout::FileSystemOptimized
         && let Some((home, old)) = trash::split(&path)
     {
-        // A name that was taken in the trash got a number, which hides its prefix: so others are kept out altogether.
+        // A name that collides in the trash gets a numeric suffix, so it may no longer match its original prefix. Other
+        // users are therefore denied all access to a user's trash.
         let is_own = home == trash_home(&by.user).as_bytes();
         if !is_own || (right == Right::Read && !gives(old)?) {
             return Ok(false);
@@ -276,6 +288,7 @@ fn prefixes_give(
     gives(&path)
 }
 
+/// Returns the row of the longest prefix of `key` that has an ACL.
 fn longest(view: &dyn Read, bucket: &BucketRow, key: &[u8]) -> Result<Option<PrefixRow>, Stop> {
     if bucket.prefixes == 0 {
         return Ok(None);
@@ -288,7 +301,8 @@ fn longest(view: &dyn Read, bucket: &BucketRow, key: &[u8]) -> Result<Option<Pre
     Ok(None)
 }
 
-/// Entries of scope DEFAULT, as what is made in their object has them: as its own, and where that is a directory also to be passed on.
+/// Returns the ACL that a new child inherits from its parent's `entries`. Each DEFAULT entry becomes an ACCESS entry. A
+/// directory also keeps the DEFAULT entries, for its own children.
 fn passed_on(list: &[AclRow], to_directory: bool) -> Vec<AclRow> {
     let defaults = || list.iter().filter(|row| row.default);
     let mut out: Vec<AclRow> = defaults().map(|row| AclRow { default: false, ..row.clone() }).collect();
@@ -298,7 +312,8 @@ fn passed_on(list: &[AclRow], to_directory: bool) -> Vec<AclRow> {
     out
 }
 
-/// The list of a bucket that is made in a volume. Through a link everybody may go: what they may do then is the bucket's to say.
+/// Returns the initial ACL of a new bucket. A link is readable by all authenticated users, because the ACL of its
+/// target decides what they may do.
 pub(crate) fn of_new_bucket(volume: &VolumeRow, is_link: bool) -> Vec<AclRow> {
     if is_link {
         let rights = Right::Read.into();
@@ -307,12 +322,13 @@ pub(crate) fn of_new_bucket(volume: &VolumeRow, is_link: bool) -> Vec<AclRow> {
     passed_on(&volume.acl, false)
 }
 
-/// The list of a directory that is made in another one, or in the bucket's own.
+/// Returns the initial ACL of a new directory, inherited from its parent directory or, at the top level, the bucket.
 pub(crate) fn of_new_directory(bucket: &BucketRow, above: &[Arc<Directory>]) -> Vec<AclRow> {
     passed_on(above.last().map_or(&bucket.acl, |parent| &parent.row.acl), true)
 }
 
-/// The list of a key that is made: from its prefix, its directory or its bucket.
+/// Returns the initial ACL of a new key. It is inherited from the longest prefix that has an ACL, else from the parent
+/// directory, else from the bucket.
 pub(crate) fn of_new_key(
     view: &NamespaceView<'_>,
     bucket: &BucketRow,
@@ -321,7 +337,7 @@ pub(crate) fn of_new_key(
 ) -> Result<Vec<AclRow>, Stop> {
     let path = match bucket.layout() {
         Layout::ObjectStore => name.to_vec(),
-        // The last part says nothing here.
+        // The last path component is not needed, because a prefix ends in `/`.
         Layout::FileSystemOptimized => above.iter().flat_map(|directory| &directory.name[8..]).copied().collect(),
     };
     if let Some(prefix) = longest(view, bucket, &path)? {
@@ -330,18 +346,18 @@ pub(crate) fn of_new_key(
     Ok(passed_on(above.last().map_or(&bucket.acl, |parent| &parent.row.acl), false))
 }
 
-/// Whether an entry is about what an owner may do anyway.
+/// Returns whether `entry` is an ACCESS entry for the owner, who has all permissions anyway.
 fn is_owners(entry: &Entry, owner: &str) -> bool {
     entry.scope == Scope::Access && matches!(&entry.subject, Subject::User(user) if user == owner)
 }
 
-/// Changes a list. Answers whether that made a difference.
+/// Applies `change` to an ACL and returns whether the ACL changed.
 fn apply(list: &mut Vec<AclRow>, owner: &str, change: &AclChange) -> Result<bool, Error> {
     let before = list.clone();
     let is_owners = |entry: &Entry| is_owners(entry, owner);
     let (AclChange::Add(entries) | AclChange::Remove(entries) | AclChange::Set(entries)) = change;
     if matches!(change, AclChange::Remove(_)) && entries.iter().any(is_owners) {
-        return Err(Error::invalid(format!("`{owner}` owns it and has every right: make somebody else its owner")));
+        return Err(Error::invalid(format!("cannot remove permissions of owner `{owner}`; change the owner first")));
     }
     if matches!(change, AclChange::Set(_)) {
         list.clear();
@@ -362,12 +378,12 @@ fn apply(list: &mut Vec<AclRow>, owner: &str, change: &AclChange) -> Result<bool
         }
     }
     if list.len() > ACL_LENGTH_MAX {
-        return Err(Error::invalid(format!("a list of {} entries; {ACL_LENGTH_MAX} are the most", list.len())));
+        return Err(Error::invalid(format!("ACL of {} entries exceeds the maximum of {ACL_LENGTH_MAX}", list.len())));
     }
     Ok(*list != before)
 }
 
-/// A list as the wire has it: first what the owner has.
+/// Converts an ACL to its wire form, which starts with the owner's implicit entry.
 fn describe(owner: &str, list: &[AclRow], changed: bool) -> om::Acl {
     let own = Entry { subject: Subject::User(owner.to_owned()), rights: Rights::ALL, scope: Scope::Access };
     let entries = Some(own).into_iter().filter(|_| !owner.is_empty()).chain(list.iter().map(Entry::from));
@@ -375,10 +391,10 @@ fn describe(owner: &str, list: &[AclRow], changed: bool) -> om::Acl {
 }
 
 fn no_prefix(object: &Object) -> Stop {
-    Error::new(ErrorCode::PrefixNotFound, format!("{object} has no list")).into()
+    Error::new(ErrorCode::PrefixNotFound, format!("{object} has no ACL")).into()
 }
 
-/// The list of an object.
+/// Returns the ACL of a target.
 pub(crate) fn get(view: &NamespaceView<'_>, object: &Object) -> Result<om::Acl, Stop> {
     match object {
         Object::Volume(name) => {
@@ -402,7 +418,7 @@ pub(crate) fn get(view: &NamespaceView<'_>, object: &Object) -> Result<om::Acl, 
     }
 }
 
-/// Changes the list of an object.
+/// Changes the ACL of a target and returns the resulting ACL.
 pub(crate) fn change(tx: &mut Tx<'_>, object: &Object, change: &AclChange) -> Result<Op, Stop> {
     let described = match object {
         Object::Volume(name) => {
@@ -440,7 +456,8 @@ pub(crate) fn change(tx: &mut Tx<'_>, object: &Object, change: &AclChange) -> Re
             }
             let is_new = there.is_none();
             let mut row = there.unwrap_or_else(|| PrefixRow { owner: tx.by.user.clone(), ..PrefixRow::default() });
-            // Without entries it is its owner's alone. It ends where it is set to nothing, or with what its owner has once nobody else has anything.
+            // A prefix ACL without entries restricts the prefix to its owner. The ACL is deleted if it is set to an
+            // empty list, or if the owner's entry is removed when no other entries remain.
             let ends = match change {
                 AclChange::Add(_) => false,
                 AclChange::Set(entries) => entries.is_empty(),

@@ -1,4 +1,5 @@
-//! Who may do what, as a matrix: every operation needs exactly the rights that the table here says, whoever they are given to.
+//! Tests of native ACLs. A table lists the exact permissions that each operation requires, and is checked for every
+//! kind of subject.
 
 use bytes::Bytes;
 use ozone_common::ErrorCode;
@@ -13,7 +14,7 @@ use crate::core::transaction::find_bucket;
 use crate::prepare::access::needs;
 use crate::tables::key;
 
-/// Objects of the table, outermost first: volume, bucket, the prefix `a/`, the key `a/b`.
+/// The targets in the table, outermost first: the volume, the bucket, the prefix `a/` and the key `a/b`.
 const OBJECTS: [char; 4] = ['V', 'B', 'P', 'K'];
 const RIGHTS: &str = "rwcldxy";
 
@@ -31,7 +32,8 @@ fn object(kind: char) -> Object {
     }
 }
 
-/// Operations, and what each needs: rights behind the object that must give them.
+/// Returns operations with their required permissions. Each upper-case letter is a target, and is followed by the
+/// permissions that are required on it.
 fn table() -> Vec<(&'static str, Op)> {
     let (volume, bucket) = at();
     let address = Some(om::BucketAddress { volume: volume.clone(), bucket: bucket.clone() });
@@ -78,7 +80,7 @@ fn set(world: &mut World, kind: char, entries: &[String]) {
     world.run(Command::ChangeAcl { object: object(kind), change }).unwrap();
 }
 
-/// Everything is alice's; its lists are empty but for the prefix's, which others only have rights under.
+/// Creates a bucket and the key `a/b`, both owned by alice and with empty ACLs.
 fn world() -> World {
     let mut world = World::new(1);
     world.run(Command::CreateBucket(bucket(address(&at()), "alice", Layout::ObjectStore))).unwrap();
@@ -109,7 +111,7 @@ fn each_operation_needs_just_its_rights_whoever_has_them() {
     let bob = Caller { user: "bob".into(), groups: vec!["dev".into()], ..Caller::default() };
     for subject in ["user:bob", "group:dev", "world:", "anonymous:"] {
         for (wanted, op) in table() {
-            // Object by object, the rights that are given: first those needed, then all but one of them.
+            // Grant exactly the required permissions first. Then grant all permissions except one required permission.
             let mut needed: Vec<(char, char)> = Vec::new();
             let mut on = 'V';
             for letter in wanted.chars() {
@@ -126,7 +128,7 @@ fn each_operation_needs_just_its_rights_whoever_has_them() {
                         (is_needed || everything_else) && missing != Some((kind, *right))
                     };
                     let rights: String = RIGHTS.chars().filter(has).collect();
-                    // A prefix without entries has no list, and then governs nothing.
+                    // Setting an empty ACL would delete the prefix ACL, so keep an entry for an unrelated user.
                     let mut entries = vec!["user:nobody:r".to_owned()];
                     if !rights.is_empty() {
                         entries.push(format!("{subject}:{rights}"));
@@ -135,13 +137,13 @@ fn each_operation_needs_just_its_rights_whoever_has_them() {
                 }
                 may(&mut world, &bob, &op)
             };
-            assert!(try_with(None, false), "{subject} {wanted}: the rights needed are enough");
+            assert!(try_with(None, false), "{subject} {wanted}: denied despite the required permissions");
             for missing in &needed {
-                assert!(!try_with(Some(*missing), true), "{subject} {wanted}: not without {missing:?}");
+                assert!(!try_with(Some(*missing), true), "{subject} {wanted}: allowed without {missing:?}");
             }
         }
     }
-    // Owners and admins need nothing, and others have nothing of their own.
+    // Owners and admins need no ACL entry. Other users have no implicit permissions.
     for kind in OBJECTS {
         set(&mut world, kind, &["user:nobody:r".to_owned()]);
     }
@@ -152,10 +154,10 @@ fn each_operation_needs_just_its_rights_whoever_has_them() {
         assert!(!may(&mut world, &bob, &op) && !may(&mut world, &Caller::default(), &op), "{wanted}");
     }
     let make = Op::CreateVolume(om::CreateVolume { volume: "new".into(), ..Default::default() });
-    assert!(!may(&mut world, &bob, &make), "volumes are made by admins");
+    assert!(!may(&mut world, &bob, &make), "only admins may create volumes");
 }
 
-/// A bucket's owner can give rights over S3, and still nobody gets into a volume that its list keeps them out of.
+/// A bucket's owner can grant access over S3, but that does not override the volume's ACL.
 #[test]
 fn whom_the_rules_of_s3_let_through_needs_the_volumes_right_alone() {
     let mut world = world();
@@ -188,21 +190,21 @@ fn what_is_made_inherits_defaults_once() {
     make(&mut world, b"x/y", "carol");
     let key = |key: &[u8]| Object::Key(address(&at()), name(key), None);
     assert_eq!(entries(&mut world, &key(b"x/y")), ["user:carol:a[ACCESS]", "user:bob:r[ACCESS]"]);
-    assert_eq!(entries(&mut world, &key(b"a/b")), ["user:alice:a[ACCESS]"], "what was there has what it had");
+    assert_eq!(entries(&mut world, &key(b"a/b")), ["user:alice:a[ACCESS]"], "existing keys keep their ACL");
     set(&mut world, 'P', &["world::l[DEFAULT]".to_owned()]);
     make(&mut world, b"a/c", "carol");
     assert_eq!(
         entries(&mut world, &key(b"a/c")),
         ["user:carol:a[ACCESS]", "world::l[ACCESS]"],
-        "the prefix's, not the bucket's"
+        "the prefix's default entries take precedence over the bucket's"
     );
     set(&mut world, 'B', &[]);
-    assert_eq!(entries(&mut world, &key(b"x/y")).len(), 2, "a copy, which later changes leave alone");
+    assert_eq!(entries(&mut world, &key(b"x/y")).len(), 2, "later changes do not affect inherited entries");
     make(&mut world, b"x/y", "dave");
     assert_eq!(
         entries(&mut world, &key(b"x/y")),
         ["user:carol:a[ACCESS]", "user:bob:r[ACCESS]"],
-        "who writes it anew opens it to nobody, and takes it from nobody"
+        "an overwrite keeps the owner and the ACL"
     );
 }
 
@@ -243,7 +245,7 @@ fn entries_are_merged_taken_away_and_refused() {
     ] {
         assert_eq!(change(asked.clone()), Ok((list.to_owned(), changed)), "{asked:?}");
     }
-    assert_eq!(change(AclChange::Remove(parse("user:alice:r"))), Err(ErrorCode::InvalidArgument), "the owner's own");
+    assert_eq!(change(AclChange::Remove(parse("user:alice:r"))), Err(ErrorCode::InvalidArgument), "the owner's entry");
     let many = |count: usize| AclChange::Set((0..count).map(|n| format!("user:u{n}:r").parse().unwrap()).collect());
     assert!(change(many(256)).is_ok());
     assert_eq!(change(many(257)), Err(ErrorCode::InvalidArgument));
@@ -251,7 +253,8 @@ fn entries_are_merged_taken_away_and_refused() {
     assert_eq!(world.run(gone).err(), Some(ErrorCode::PrefixNotFound));
 }
 
-/// No detour leads to what a list or an owner keeps: a link, a snapshot's path, a directory's name without its slash, the volume that all of S3 shares.
+/// Indirect paths must not bypass an ACL or ownership. The cases are a bucket link, a snapshot path, a directory name
+/// without its trailing slash, and the volume that all S3 users share.
 #[test]
 fn detours_are_judged_like_the_straight_way() {
     let mut world = World::new(1);
@@ -319,11 +322,11 @@ fn a_prefix_stays_guarded_when_the_last_who_was_let_in_goes() {
     };
     let of = |user: &str| vec![format!("user:{user}:r").parse::<Entry>().unwrap()];
     let owner = "alice";
-    assert_eq!(change(AclChange::Set(of(owner))), Ok((1, true)), "it is its owner's alone");
+    assert_eq!(change(AclChange::Set(of(owner))), Ok((1, true)), "only the owner has access");
     assert_eq!(change(AclChange::Add(of("bob"))), Ok((2, true)));
-    assert_eq!(change(AclChange::Remove(of(owner))), Err(ErrorCode::InvalidArgument), "others would be left");
+    assert_eq!(change(AclChange::Remove(of(owner))), Err(ErrorCode::InvalidArgument), "other entries remain");
     assert_eq!(change(AclChange::Remove(of("bob"))), Ok((1, true)));
-    assert_eq!(change(AclChange::Remove(of("bob"))), Ok((1, false)), "it is still there");
+    assert_eq!(change(AclChange::Remove(of("bob"))), Ok((1, false)), "the prefix ACL still exists");
     assert_eq!(change(AclChange::Remove(of(owner))), Ok((1, true)));
     assert_eq!(change(AclChange::Remove(of(owner))), Err(ErrorCode::PrefixNotFound));
 }

@@ -1,6 +1,7 @@
-//! Delegation tokens, by the rules of HDFS.
+//! Delegation tokens, with the same rules as in HDFS.
 //!
-//! A token is valid while it has a row that has not expired. Each new token removes some expired ones, so the tables need no background work.
+//! A token is valid while its row exists and has not expired. Issuing a token also removes some expired tokens, so the
+//! tables need no background cleanup.
 
 use std::ops::Bound;
 
@@ -18,26 +19,26 @@ use crate::tables::split_u64;
 
 /// How long a token is valid after it was issued or renewed.
 pub(crate) const RENEW_INTERVAL_MS: u64 = 24 * 3_600_000;
-/// How long it is valid at most.
+/// Maximum lifetime of a token, including renewals.
 const LIFE_MAX_MS: u64 = 7 * RENEW_INTERVAL_MS;
-/// LIMIT: tokens of a cluster.
+/// LIMIT: tokens in a cluster.
 const TOKENS_MAX: u64 = 1_000_000;
 /// LIMIT: expired tokens that one command removes.
 const SWEEP_MAX: usize = 64;
 
-/// What happens to a token.
+/// An operation on a delegation token.
 #[derive(Clone, Debug)]
 pub enum TokenChange {
-    /// The caller gets a new one.
+    /// Issues a new token to the caller.
     Issue {
-        /// Who may renew it; empty = nobody.
+        /// The user that may renew the token. If empty, the token cannot be renewed.
         renewer: String,
-        /// Random.
+        /// The token's random password.
         password: Bytes,
     },
-    /// It is valid for another interval.
+    /// Extends a token by one renewal interval.
     Renew(om::RenewToken),
-    /// It ends.
+    /// Cancels a token.
     Cancel(om::CancelToken),
 }
 
@@ -53,7 +54,7 @@ fn issue(tx: &mut Tx<'_>, renewer: String, password: Bytes) -> Result<Op, Stop> 
     let removed = remove_expired(tx)?;
     let count = meta::get(tx.view, Fact::Tokens)?.saturating_sub(removed);
     if count >= TOKENS_MAX {
-        let text = format!("there are {TOKENS_MAX} delegation tokens already; cancel those that are not needed");
+        let text = format!("the maximum of {TOKENS_MAX} delegation tokens is reached; cancel unused tokens");
         return Err(Error::new(ErrorCode::LimitExceeded, text).into());
     }
     meta::put(&mut tx.batch, Fact::Tokens, count + 1);
@@ -85,7 +86,7 @@ fn cancel(tx: &mut Tx<'_>, request: &om::CancelToken) -> Result<Op, Stop> {
     Ok(empty())
 }
 
-/// Finds a token that is valid.
+/// Returns a valid token and its row, or `InvalidToken` if the token is expired, canceled or unknown.
 pub(crate) fn find(view: &dyn Read, identifier: &[u8], now_ms: u64) -> Result<(Identifier, TokenRow), Stop> {
     let token = Identifier::decode(identifier)?;
     match rows::get(view, identifier)? {
@@ -102,14 +103,14 @@ fn require_caller(tx: &Tx<'_>, allowed: &[&String], rule: &str) -> Result<(), Er
     }
 }
 
-/// Stores a token as valid from now on, and answers with it.
+/// Stores a token as valid for one renewal interval from now, and returns it as the reply.
 fn begin_interval(tx: &mut Tx<'_>, token: &Identifier, password: Bytes) -> Op {
     let (identifier, expires_ms) = (token.encode(), token.expires_max_ms.min(tx.stamp.now_ms + RENEW_INTERVAL_MS));
     rows::put(&mut tx.batch, &identifier, &TokenRow { password: password.clone(), expires_ms });
     Op::DelegationToken(om::DelegationToken { identifier, password, expires_ms, admin: false })
 }
 
-/// Removes the tokens that expired first, and counts them.
+/// Removes up to [`SWEEP_MAX`] expired tokens, oldest first, and returns how many were removed.
 fn remove_expired(tx: &mut Tx<'_>) -> Result<u64, Stop> {
     let (view, end) = (tx.view, (tx.expiry_ms + 1).to_be_bytes());
     let expired = view.scan(rows::EXPIRIES, Bound::Unbounded, Bound::Excluded(&end[..]), Direction::Forward)?;

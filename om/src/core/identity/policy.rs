@@ -1,4 +1,5 @@
-//! Policies of users and groups, and who has them (IAM User Guide, "Managed policies and inline policies", "IAM and AWS STS quotas").
+//! Identity policies and their attachment to users and groups (IAM User Guide, "Managed policies and inline policies",
+//! "IAM and AWS STS quotas").
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -14,11 +15,11 @@ use crate::core::transaction::{Tx, empty};
 use crate::tables::identity::{self, IdentityRow, Kind, PolicyRow};
 use crate::tables::{corrupt, decode, encode};
 
-/// LIMIT: policies of a user or group, groups of a user, further access keys of a user. IAM's are 10, 10 and 1.
+/// LIMIT: policies per user or group, and groups per user. Both limits are 10 in IAM.
 const EACH_MAX: usize = 10;
-/// LIMIT: users of a group (IAM: of an account).
+/// LIMIT: users per group. IAM has this limit per account.
 const USERS_MAX: usize = 5000;
-/// LIMIT: policies of a page: each may have 6 KiB.
+/// LIMIT: policies per page of a listing. Each policy can be 6 KiB long.
 const POLICIES_MAX: usize = 100;
 
 fn no_entity(what: String) -> Stop {
@@ -29,13 +30,16 @@ fn find_policy(view: &dyn Read, name: &str) -> Result<PolicyRow, Stop> {
     identity::policy(view, name)?.ok_or_else(|| no_entity(format!("policy `{name}` does not exist")))
 }
 
-/// Adds a name where it is not; answers whether it was added.
+/// Adds `name` to `names` unless it is already present, and returns whether it was added.
+///
+/// # Errors
+/// `LimitExceeded` if `names` already has `limit` entries. The message refers to the entries as `description`.
 pub(crate) fn add(names: &mut Vec<String>, name: &str, most: usize, what: &str) -> Result<bool, Stop> {
     if names.iter().any(|known| known == name) {
         return Ok(false);
     }
     if names.len() >= most {
-        return Err(Error::new(ErrorCode::LimitExceeded, format!("{most} {what} are the most")).into());
+        return Err(Error::new(ErrorCode::LimitExceeded, format!("the maximum of {most} {what} is reached")).into());
     }
     names.push(name.to_owned());
     Ok(true)
@@ -43,11 +47,11 @@ pub(crate) fn add(names: &mut Vec<String>, name: &str, most: usize, what: &str) 
 
 fn remove(names: &mut Vec<String>, name: &str, of: &str) -> Result<(), Stop> {
     let at = names.iter().position(|known| known == name);
-    names.remove(at.ok_or_else(|| no_entity(format!("`{of}` has no `{name}`")))?);
+    names.remove(at.ok_or_else(|| no_entity(format!("`{name}` is not a policy or member of `{of}`")))?);
     Ok(())
 }
 
-/// Puts the row of a user or group, or removes it where nothing is left.
+/// Stores the row of a user or group, or deletes the row if it is empty.
 pub(crate) fn put(tx: &mut Tx<'_>, kind: Kind, name: &str, row: &IdentityRow) {
     match *row == IdentityRow::default() {
         true => tx.batch.delete(identity::TABLE, kind.key(name)),
@@ -59,13 +63,13 @@ fn put_policy_row(tx: &mut Tx<'_>, name: &str, row: &PolicyRow) {
     tx.batch.put(identity::POLICIES, identity::policy_key(name), encode(row));
 }
 
-/// Makes, replaces or removes a policy.
+/// Creates or replaces a policy, or deletes it if `document` is `None`.
 pub(crate) fn put_policy(tx: &mut Tx<'_>, name: &str, document: Option<String>) -> Result<Op, Stop> {
     let now_ms = tx.stamp.now_ms;
     let Some(document) = document else {
         let row = find_policy(tx.view, name)?;
         if row.attached != 0 {
-            let text = format!("policy `{name}` is attached to {} users and groups: detach it first", row.attached);
+            let text = format!("policy `{name}` is attached to {} users or groups; detach it first", row.attached);
             return Err(Error::new(ErrorCode::EntityInUse, text).into());
         }
         tx.batch.delete(identity::POLICIES, identity::policy_key(name));
@@ -76,13 +80,13 @@ pub(crate) fn put_policy(tx: &mut Tx<'_>, name: &str, document: Option<String>) 
     Ok(empty())
 }
 
-/// Changes what a user or group has.
+/// Attaches or detaches a policy of a user or group, or changes a group's members.
 pub(crate) fn change(tx: &mut Tx<'_>, kind: Kind, name: &str, change: &IdentityChange) -> Result<Op, Stop> {
     let mut row = identity::get(tx.view, kind, name)?;
     match change {
         IdentityChange::Attach(policy) => {
             let found = find_policy(tx.view, policy)?;
-            if add(&mut row.policies, policy, EACH_MAX, "policies")? {
+            if add(&mut row.policies, policy, EACH_MAX, "attached policies")? {
                 put_policy_row(tx, policy, &PolicyRow { attached: found.attached + 1, ..found });
             }
         }
@@ -92,8 +96,8 @@ pub(crate) fn change(tx: &mut Tx<'_>, kind: Kind, name: &str, change: &IdentityC
         }
         IdentityChange::AddUser(user) => {
             let mut member = identity::get(tx.view, Kind::User, user)?;
-            if add(&mut row.others, user, USERS_MAX, "users of a group")? {
-                add(&mut member.others, name, EACH_MAX, "groups of a user")?;
+            if add(&mut row.others, user, USERS_MAX, "users per group")? {
+                add(&mut member.others, name, EACH_MAX, "groups per user")?;
                 put(tx, Kind::User, user, &member);
             }
         }
@@ -108,14 +112,15 @@ pub(crate) fn change(tx: &mut Tx<'_>, kind: Kind, name: &str, change: &IdentityC
     Ok(Op::Identity(describe(kind, name.to_owned(), row)))
 }
 
-/// One has the policy no more.
+/// Decrements a policy's attachment count.
 fn release(tx: &mut Tx<'_>, policy: &str) -> Result<(), Stop> {
     let found = find_policy(tx.view, policy)?;
     put_policy_row(tx, policy, &PolicyRow { attached: found.attached.saturating_sub(1), ..found });
     Ok(())
 }
 
-/// A user who is no more leaves groups and policies: another of that name is to begin without.
+/// Removes a user from all groups and detaches the user's policies, so that a later user with the same name does not
+/// inherit them.
 pub(crate) fn forget(tx: &mut Tx<'_>, user: &str, row: &IdentityRow) -> Result<(), Stop> {
     row.policies.iter().try_for_each(|policy| release(tx, policy))?;
     for group in &row.others {
@@ -127,7 +132,8 @@ pub(crate) fn forget(tx: &mut Tx<'_>, user: &str, row: &IdentityRow) -> Result<(
     Ok(())
 }
 
-/// Documents of all policies that a user has, by itself, by the groups of its row and by `groups`, of which others know.
+/// Returns the documents of all policies that apply to a user: directly, through the groups in `row`, and through
+/// `groups`, which are managed outside the OM.
 pub(crate) fn documents(view: &dyn Read, row: &IdentityRow, groups: &[String]) -> ozone_kvstore::Result<Vec<String>> {
     let mut names: BTreeSet<String> = row.policies.iter().cloned().collect();
     for group in row.others.iter().chain(groups) {
@@ -135,7 +141,7 @@ pub(crate) fn documents(view: &dyn Read, row: &IdentityRow, groups: &[String]) -
     }
     let document = |name: &String| match identity::policy(view, name)? {
         Some(row) => Ok(row.document),
-        None => Err(corrupt(identity::POLICIES, format_args!("no policy `{name}`, which somebody has"))),
+        None => Err(corrupt(identity::POLICIES, format_args!("attached policy `{name}` is missing"))),
     };
     names.iter().map(document).collect()
 }
@@ -145,7 +151,7 @@ fn describe(kind: Kind, name: String, row: IdentityRow) -> om::Identity {
     om::Identity { name, group: kind == Kind::Group, policies, others, access_keys, role: role as i32 }
 }
 
-/// A page of policies.
+/// Returns one page of policies.
 pub(crate) fn list_policies(view: &dyn Read, request: &om::ListPolicies) -> Result<om::PolicyList, Stop> {
     let limit = page_limit(request.limit).min(POLICIES_MAX);
     let mut page = om::PolicyList::default();
@@ -163,7 +169,7 @@ pub(crate) fn list_policies(view: &dyn Read, request: &om::ListPolicies) -> Resu
     Ok(page)
 }
 
-/// A page of users or groups that have anything.
+/// Returns one page of users or groups. Only identities that have a row are listed.
 pub(crate) fn list(view: &dyn Read, request: &om::ListIdentities) -> Result<om::IdentityList, Stop> {
     let kind = if request.groups { Kind::Group } else { Kind::User };
     let limit = page_limit(request.limit);
@@ -214,7 +220,7 @@ mod tests {
         }
         assert_eq!(documents_of(&mut world, "bob", &[]), Vec::<String>::new());
         for _ in 0..2 {
-            // Again is the same.
+            // Repeating these changes has no effect.
             world.run(change(Kind::User, "bob", Attach("read".into()))).unwrap();
             world.run(change(Kind::Group, "dev", Attach("write".into()))).unwrap();
             world.run(change(Kind::Group, "dev", AddUser("bob".into()))).unwrap();
@@ -236,7 +242,7 @@ mod tests {
         world.run(change(Kind::User, "bob", Detach("read".into()))).unwrap();
         documents_of(&mut world, "bob", &[]);
         let left = list(&world.store, &om::ListIdentities::default()).unwrap();
-        assert_eq!(left.identities, [], "who has nothing has no row");
+        assert_eq!(left.identities, [], "an empty identity has no row");
         let groups = list(&world.store, &om::ListIdentities { groups: true, ..Default::default() }).unwrap();
         assert_eq!(groups.identities.iter().map(|group| &*group.name).collect::<Vec<_>>(), ["ops"]);
     }

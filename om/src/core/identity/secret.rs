@@ -1,4 +1,4 @@
-//! S3 secrets. As in Ozone a user's first access key is their name.
+//! S3 access keys and secrets. As in Apache Ozone, a user's first access key is the user name.
 
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
@@ -10,7 +10,7 @@ use crate::tables::encode;
 use crate::tables::identity::{self as rows, Kind};
 use crate::tables::secret::{self, SecretRow};
 
-/// LIMIT: access keys of a user besides the first.
+/// LIMIT: access keys per user, in addition to the first.
 const ACCESS_KEYS_MAX: usize = 10;
 
 fn no_secret(user: &str) -> Error {
@@ -24,7 +24,7 @@ fn put(tx: &mut Tx<'_>, access_key: &str, user: &str, secret_key: String) -> Op 
     Op::Secret(describe(access_key, row, true))
 }
 
-/// Answers a user's secret; makes it where there is none and the caller says so.
+/// Returns a user's secret. If the user has none and `create` is set, stores and returns `new_secret`.
 pub(crate) fn get(tx: &mut Tx<'_>, user: &str, create: bool, fresh: String) -> Result<Op, Stop> {
     match secret::get(tx.view, user)? {
         Some(row) => Ok(Op::Secret(describe(user, row, false))),
@@ -36,24 +36,26 @@ pub(crate) fn get(tx: &mut Tx<'_>, user: &str, create: bool, fresh: String) -> R
     }
 }
 
-/// Gives a user a secret, whatever it was before.
+/// Sets a user's secret, replacing any existing one.
 pub(crate) fn set(tx: &mut Tx<'_>, user: &str, secret_key: String) -> Op {
     put(tx, user, user, secret_key)
 }
 
-/// Makes a further access key.
+/// Creates an additional access key for a user.
 pub(crate) fn create_access_key(tx: &mut Tx<'_>, user: &str, access_key: &str, secret_key: String) -> Result<Op, Stop> {
     tenant::require_user(tx.view, user)?;
     if secret::get(tx.view, access_key)?.is_some() {
-        return Err(Error::new(ErrorCode::SecretAlreadyExists, format!("`{access_key}` is somebody's")).into());
+        return Err(
+            Error::new(ErrorCode::SecretAlreadyExists, format!("access key `{access_key}` already exists")).into()
+        );
     }
     let mut row = rows::get(tx.view, Kind::User, user)?;
-    policy::add(&mut row.access_keys, access_key, ACCESS_KEYS_MAX, "further access keys of a user")?;
+    policy::add(&mut row.access_keys, access_key, ACCESS_KEYS_MAX, "additional access keys per user")?;
     policy::put(tx, Kind::User, user, &row);
     Ok(put(tx, access_key, user, secret_key))
 }
 
-/// Removes one of a user's access keys, or all of them where none is named.
+/// Revokes one of a user's access keys, or all of them if `access_key` is empty.
 pub(crate) fn revoke(tx: &mut Tx<'_>, user: &str, access_key: &str) -> Result<Op, Stop> {
     let mut row = rows::get(tx.view, Kind::User, user)?;
     let (mut gone, kept): (Vec<_>, Vec<_>) =
@@ -70,19 +72,19 @@ pub(crate) fn revoke(tx: &mut Tx<'_>, user: &str, access_key: &str) -> Result<Op
     Ok(empty())
 }
 
-/// Removes secrets.
+/// Deletes the secrets of the given access keys.
 pub(crate) fn remove<'a>(tx: &mut Tx<'_>, access_keys: impl IntoIterator<Item = &'a String>) {
     for access_key in access_keys {
         tx.batch.delete(secret::TABLE, access_key.as_bytes().to_vec());
     }
 }
 
-/// The answer about a user without a word of their secret.
+/// Returns a reply that names the user but contains no secret.
 pub(crate) fn none(user: String) -> Op {
     Op::Secret(om::Secret { access_key: user.clone(), user, ..om::Secret::default() })
 }
 
-/// A secret as the wire has it.
+/// Converts a secret to its wire form.
 pub(crate) fn describe(access_key: &str, row: SecretRow, created: bool) -> om::Secret {
     let user = if row.user.is_empty() { access_key.to_owned() } else { row.user };
     om::Secret { access_key: access_key.to_owned(), secret_key: row.secret_key, user, created, ..om::Secret::default() }

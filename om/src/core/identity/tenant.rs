@@ -1,4 +1,5 @@
-//! Tenants (Apache Ozone, "S3 Multi-Tenancy"): users whose S3 buckets live in a volume of their own. It is called as the tenant, and their access keys are `TENANT$USER`.
+//! Tenants (Apache Ozone, "S3 Multi-Tenancy"). A tenant is a set of users whose S3 buckets are in a separate volume.
+//! The volume has the tenant's name, and the users' access keys are `TENANT$USER`.
 
 use std::ops::Bound;
 
@@ -18,7 +19,7 @@ const USER: u32 = TenantRole::TenantUser as u32;
 const ADMIN: u32 = TenantRole::TenantAdmin as u32;
 const DELEGATED_ADMIN: u32 = TenantRole::TenantDelegatedAdmin as u32;
 
-/// The tenant that a user's name begins with.
+/// Returns the tenant of a user name of the form `TENANT$USER`.
 pub(crate) fn of(user: &str) -> Option<&str> {
     user.split_once('$').map(|(tenant, _)| tenant)
 }
@@ -27,7 +28,8 @@ fn is_tenant(view: &dyn Read, name: &str) -> ozone_kvstore::Result<bool> {
     Ok(volume::get(view, name)?.is_some_and(|row| row.tenant))
 }
 
-/// Refuses a name of a tenant's that no user of it has: secrets come with being assigned.
+/// Rejects a name `TENANT$USER` if the tenant exists and the user is not assigned to it. A tenant's users get their
+/// secrets only by assignment.
 pub(super) fn require_user(view: &dyn Read, user: &str) -> Result<(), Stop> {
     let Some(tenant) = of(user) else { return Ok(()) };
     if is_tenant(view, tenant)? && rows::get(view, Kind::User, user)?.role == 0 {
@@ -37,10 +39,10 @@ pub(super) fn require_user(view: &dyn Read, user: &str) -> Result<(), Stop> {
 }
 
 fn no_user(user: &str) -> Stop {
-    Error::new(ErrorCode::EntityNotFound, format!("`{user}` is no user of a tenant")).into()
+    Error::new(ErrorCode::EntityNotFound, format!("user `{user}` is not assigned to the tenant")).into()
 }
 
-/// Whether a tenant has users.
+/// Returns whether a tenant has any users.
 pub(crate) fn has_users(view: &dyn Read, tenant: &str) -> Result<bool, Stop> {
     for entry in view.scan_prefix(rows::TABLE, &Kind::User.key(&format!("{tenant}$")), Bound::Unbounded)? {
         if decode::<IdentityRow>(rows::TABLE, entry?.1)?.role != 0 {
@@ -50,7 +52,8 @@ pub(crate) fn has_users(view: &dyn Read, tenant: &str) -> Result<bool, Stop> {
     Ok(false)
 }
 
-/// What somebody is to a tenant, by its access key or as the user that the key was made for.
+/// Returns the caller's role in a tenant, or 0 if the caller has none. The caller may be named `TENANT$USER` or `USER`.
+/// Cluster admins count as delegated admins.
 pub(crate) fn role(view: &dyn Read, by: &Caller, tenant: &str) -> ozone_kvstore::Result<u32> {
     match by {
         Caller { admin: true, .. } => Ok(DELEGATED_ADMIN),
@@ -60,12 +63,12 @@ pub(crate) fn role(view: &dyn Read, by: &Caller, tenant: &str) -> ozone_kvstore:
     }
 }
 
-/// Whether somebody assigns users of a tenant, and so sees them.
+/// Returns whether the caller is an admin of the tenant. Admins can assign and list the tenant's users.
 pub(crate) fn is_admin(view: &dyn Read, by: &Caller, tenant: &str) -> ozone_kvstore::Result<bool> {
     Ok(role(view, by, tenant)? >= ADMIN)
 }
 
-/// Changes who belongs to a tenant, or a secret there. `fresh` is what a new one would be.
+/// Changes a user's assignment, role or secret in a tenant. `new_secret` is used if a secret must be created.
 pub(crate) fn change(
     tx: &mut Tx<'_>,
     tenant: &VolumeName,
@@ -81,22 +84,24 @@ pub(crate) fn change(
     let is_own = tx.by.user == access_key || tx.by.user == user;
     let needed = match change {
         TenantChange::Secret | TenantChange::SetSecret(_) if is_own && row.role != 0 => USER,
-        // Who could change an admin would be more than one.
+        // Only a delegated admin may change an admin or appoint one.
         _ if row.role >= ADMIN => DELEGATED_ADMIN,
         TenantChange::Role(role) if role >= ADMIN => DELEGATED_ADMIN,
         _ => ADMIN,
     };
     if role(tx.view, &tx.by, tenant.as_str())? < needed {
-        let text = format!("user `{}` may not change `{access_key}`: that is for admins of the tenant", tx.by.user);
+        let text = format!("user `{}` lacks the tenant admin role required to change `{access_key}`", tx.by.user);
         return Err(Error::new(ErrorCode::PermissionDenied, text).into());
     }
     match change {
-        TenantChange::Assign if row.role != 0 => {
-            Err(Error::new(ErrorCode::SecretAlreadyExists, format!("`{access_key}` is assigned already")).into())
-        }
+        TenantChange::Assign if row.role != 0 => Err(Error::new(
+            ErrorCode::SecretAlreadyExists,
+            format!("user `{access_key}` is already assigned to the tenant"),
+        )
+        .into()),
         TenantChange::Assign => {
             policy::put(tx, Kind::User, &access_key, &IdentityRow { role: USER, ..row });
-            // Also where somebody of that name had one before there was such a tenant.
+            // This replaces any secret that a user of the same name had before the tenant was created.
             Ok(secret::set(tx, &access_key, fresh))
         }
         _ if row.role == 0 => Err(no_user(&access_key)),
@@ -156,7 +161,7 @@ mod tests {
         assert_eq!(world.run(create("bob")).err(), Some(ErrorCode::PermissionDenied));
         world.run(create("root")).unwrap();
         let plain = Command::GetSecret { user: "acme$eve".into(), create: true, fresh: "x".into() };
-        assert_eq!(world.run(plain).err(), Some(ErrorCode::EntityNotFound), "secrets come with being assigned");
+        assert_eq!(world.run(plain).err(), Some(ErrorCode::EntityNotFound), "an unassigned user gets no secret");
 
         let made = ask(&mut world, "root", "bob", Assign).unwrap();
         assert_eq!((made.access_key.as_str(), made.user.as_str()), ("acme$bob", "acme$bob"));
@@ -171,10 +176,10 @@ mod tests {
 
         ask(&mut world, "root", "bob", Role(ADMIN)).unwrap();
         ask(&mut world, "bob", "carol", Assign).unwrap();
-        assert_eq!(ask(&mut world, "bob", "carol", Role(ADMIN)), denied, "only who may delegate makes admins");
+        assert_eq!(ask(&mut world, "bob", "carol", Role(ADMIN)), denied, "only delegated admins appoint admins");
         ask(&mut world, "root", "bob", Role(DELEGATED_ADMIN)).unwrap();
         ask(&mut world, "bob", "carol", Role(ADMIN)).unwrap();
-        assert_eq!(ask(&mut world, "carol", "bob", Revoke), denied, "nor unmakes them");
+        assert_eq!(ask(&mut world, "carol", "bob", Revoke), denied, "only delegated admins revoke admins");
 
         let end = |tenant| {
             let change = VolumeChange { tenant: Some(tenant), ..VolumeChange::default() };

@@ -1,4 +1,4 @@
-//! What the background loops of the leader log: blocks handed over, parts reclaimed.
+//! Commands that the leader's background tasks log to purge deleted blocks and reclaim the parts of deleted uploads.
 
 use std::ops::Bound;
 
@@ -15,10 +15,10 @@ use crate::tables::part::{self, PartRow};
 use crate::tables::upload::UploadId;
 use crate::tables::{corrupt, decode, encode};
 
-/// Forgets rows of `deleted` that the SCM has: one range delete.
+/// Removes the rows `from..=through` of `deleted` with one range delete, after the SCM has accepted their blocks.
 pub(crate) fn purged(tx: &mut Tx<'_>, from: u64, through: u64) -> Result<Op, Stop> {
     let end = through.checked_add(1).filter(|end| *end > from);
-    let end = end.ok_or_else(|| Error::invalid(format!("rows {from} to {through} are none")))?;
+    let end = end.ok_or_else(|| Error::invalid(format!("invalid purge range {from} to {through}")))?;
     tx.batch.delete_range(deleted::TABLE, deleted::key(from).to_vec(), deleted::key(end).to_vec());
     Ok(empty())
 }
@@ -58,8 +58,8 @@ fn span_of(first: u64, end: u64) -> Option<BlockSpan> {
     (first < end).then(|| BlockSpan { first, more: (end - first - 1) as u32 })
 }
 
-/// Moves the blocks of at most `limit` parts of the first upload in the queue to `deleted`, and takes the upload off
-/// the queue where those were the last.
+/// Moves the blocks of at most `limit` parts of the first queued upload to `deleted`. Removes the upload from the queue
+/// once it has no parts left.
 pub(crate) fn reclaim_parts(tx: &mut Tx<'_>, limit: usize) -> Result<Op, Stop> {
     let first =
         tx.view.scan(deleted::PARTS, Bound::Unbounded, Bound::Unbounded, ozone_kvstore::Direction::Forward)?.next();
@@ -68,7 +68,7 @@ pub(crate) fn reclaim_parts(tx: &mut Tx<'_>, limit: usize) -> Result<Op, Stop> {
     };
     let mut row: DeletedPartsRow = decode(deleted::PARTS, value)?;
     let upload =
-        UploadId::from_slice(&row.upload).ok_or_else(|| corrupt(deleted::PARTS, "an upload id not of 16 bytes"))?;
+        UploadId::from_slice(&row.upload).ok_or_else(|| corrupt(deleted::PARTS, "upload id is not 16 bytes long"))?;
     let prefix = part::prefix(BucketId(row.bucket), upload);
     let (rows, mut more) = next_rows(tx.view, part::TABLE, &prefix, &row.done, limit)?;
     for (key, value) in rows {
@@ -91,7 +91,7 @@ pub(crate) fn reclaim_parts(tx: &mut Tx<'_>, limit: usize) -> Result<Op, Stop> {
     Ok(empty())
 }
 
-/// At most `limit` rows below `prefix` that come after the row `done`, and whether there are more.
+/// Returns up to `limit` rows under `prefix` that come after the key `cursor`, and whether more rows follow.
 pub(crate) fn next_rows(
     view: &dyn Read,
     table: Table,

@@ -1,8 +1,8 @@
-//! Moves times that a wrong clock left in the future back to the present.
+//! Resets timestamps that an incorrect clock left in the future.
 //!
-//! A time is in the future if no command executed now could have written it. Such a row would keep blocks from being
-//! freed, or keep a grant, lease, upload or token alive, until that time. Dates and retention periods of objects are
-//! never changed.
+//! A timestamp is in the future if no command executed now could have written it. Until that time, its row would keep
+//! blocks from being freed, or keep a grant, lease, upload or token alive. The dates and retention periods of objects
+//! are never changed.
 
 use std::ops::Bound;
 
@@ -21,7 +21,7 @@ use crate::tables::open::{self, HolderRow};
 use crate::tables::upload::{self, UploadRow};
 use crate::tables::{decode, encode};
 
-/// Times up to this many milliseconds too late are left alone: the clocks of successive leaders differ a little.
+/// Timestamps up to this far in the future are not repaired, because the clocks of successive leaders differ slightly.
 pub(crate) const SLACK_MS: u64 = 15_000;
 /// LIMIT: rows that one step scans.
 const SCANNED_MAX: usize = 10_000;
@@ -47,14 +47,14 @@ pub struct TimeRepair {
     pub(crate) lifetimes: Lifetimes,
 }
 
-/// How far after its command a deadline may be, in milliseconds.
+/// How far in the future a command may set each kind of deadline, in milliseconds.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) struct Lifetimes {
     pub read_token_ms: u64,
     pub grant_ms: u64,
 }
 
-/// Returns the row with its time set to `latest_ms`, if the time is later than that.
+/// Returns the row with its timestamp set to `latest_ms`, if the timestamp is more than [`SLACK_MS`] later than that.
 fn clamp<R: Message + Default>(
     table: Table,
     value: Bytes,
@@ -82,7 +82,8 @@ fn repaired(table: Table, value: Bytes, now_ms: u64, lifetimes: Lifetimes) -> Re
     }
 }
 
-/// Scans a part of a table, from the key after `after`. Returns what to repair, and where to go on unless it ended.
+/// Scans part of a table, starting after the key `after`. Returns the rows to repair, and the key to resume from unless
+/// the scan reached the end of the table.
 pub(crate) fn plan(
     view: &dyn Read,
     table: Table,

@@ -15,6 +15,7 @@ use crate::tables::upload::UploadId;
 use crate::tables::{deleted, past, snapshot};
 
 impl Test {
+    /// Asserts that a command had the expected outcome, and returns whether it succeeded.
     pub(super) fn expect(&self, what: &str, outcome: &Outcome, want: Option<ErrorCode>) -> bool {
         *self.seen.borrow_mut().entry((what.to_owned(), want.is_none())).or_default() += 1;
         match want {
@@ -24,7 +25,7 @@ impl Test {
         want.is_none()
     }
 
-    /// Contents and invariants.
+    /// Compares the stored contents with the model, and checks all invariants.
     pub(super) fn check(&mut self) {
         self.apply(0);
         assert!(self.overlay.is_empty());
@@ -81,6 +82,7 @@ impl Test {
         }
     }
 
+    /// Deletes everything, and checks that no block or row is left behind.
     pub(super) fn drain(&mut self) {
         for (at, snapshot) in std::mem::take(&mut self.model.snapshots).into_keys() {
             let by = Caller { user: "o".into(), admin: true, ..Caller::default() };

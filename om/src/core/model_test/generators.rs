@@ -28,7 +28,8 @@ impl Test {
         }
     }
 
-    /// Some blocks of a grant, mostly good ones, and what is wrong with them.
+    /// Returns blocks of a random grant, the grant's id, and the error that committing them must cause. Most results
+    /// are valid.
     pub(super) fn any_blocks(
         &mut self,
         writer: usize,
@@ -102,7 +103,7 @@ impl Test {
         (blocks, vec![GrantId(id)], wrong)
     }
 
-    /// Takes marks of a commit back that was refused for another reason.
+    /// Marks valid blocks as unused again after their commit was rejected for another reason.
     pub(super) fn unmark(&mut self, blocks: &[Block], wrong: Option<ErrorCode>) {
         if wrong.is_none() {
             for grant in self.model.grants.values_mut() {

@@ -1,7 +1,7 @@
-//! Random sequences of every command against a plain model of the namespace.
+//! Runs random sequences of all commands against a simple model of the namespace.
 //!
-//! The model keeps maps and sets and knows nothing of rows. After each command the outcomes are compared, at the end the whole contents and
-//! every named invariant. Some effects stay in the overlay for a while, as in the real group.
+//! The model uses maps and sets, not rows. The test compares the outcome of each command, and periodically checks the
+//! whole contents and all invariants. Some effects stay in the overlay for a while, as in a real group.
 
 mod checks;
 mod generators;
@@ -25,7 +25,7 @@ struct Test {
     world: World,
     next_container: u64,
     model: Model,
-    /// How often each kind of command took effect, and was refused.
+    /// Number of commands by kind and by whether they succeeded.
     seen: RefCell<BTreeMap<(String, bool), u32>>,
 }
 
@@ -68,7 +68,7 @@ fn random_histories_equal_the_model() {
             }
         }
         world.check();
-        // In the end everything goes, and every block that was ever granted has been handed over.
+        // Delete everything, and check that every block that was ever granted has been passed to the SCM.
         world.drain();
         for (kind, count) in world.seen.take() {
             *seen.entry(kind).or_default() += count;
@@ -89,11 +89,11 @@ fn random_histories_equal_the_model() {
     ] {
         for done in [true, false] {
             let count = seen.get(&(what.to_owned(), done)).copied().unwrap_or(0);
-            assert!(count >= 20, "`{what}` with success {done}: {count} times");
+            assert!(count >= 20, "`{what}` with success = {done} ran only {count} times");
         }
     }
     for shard in 0..2 {
         let keys = seen.get(&(format!("keys in shard {shard}"), true)).copied().unwrap_or(0);
-        assert!(keys >= 20, "{keys} keys in shard {shard}");
+        assert!(keys >= 20, "only {keys} keys in shard {shard}");
     }
 }

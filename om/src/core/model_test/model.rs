@@ -49,12 +49,13 @@ pub(super) struct Model {
     pub buckets: BTreeMap<(String, String), Bucket>,
     pub grants: BTreeMap<u64, Grant>,
     pub secrets: BTreeMap<String, String>,
-    /// By bucket and name: the keys of then.
+    /// The keys of each snapshot, by bucket and snapshot name.
     pub snapshots: BTreeMap<((String, String), String), BTreeMap<Vec<u8>, Object>>,
-    /// Every block that was ever granted, and those handed to the SCM.
+    /// Every block that was ever granted.
     pub granted: BTreeSet<u64>,
+    /// The blocks that were passed to the SCM for deletion.
     pub purged: BTreeSet<u64>,
-    /// Ids that were given out, live or not, for commands to pick from.
+    /// All ids that were ever issued, including expired ones. Commands pick their arguments from these.
     pub grant_ids: Vec<u64>,
     pub upload_ids: Vec<(String, String, Vec<u8>, UploadId)>,
 }

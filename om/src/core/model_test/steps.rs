@@ -427,7 +427,7 @@ impl Test {
         }
         let Ok(Reply::KeyCommitted(reply)) = outcome else { panic!("{outcome:?}") };
         let Some(upload) = upload else {
-            assert_eq!(reply.generation, existing.unwrap().generation, "the same success again");
+            assert_eq!(reply.generation, existing.unwrap().generation, "a retry returns the same generation");
             return;
         };
         let bucket = self.model.buckets.get_mut(&at).unwrap();
@@ -454,7 +454,8 @@ impl Test {
         }
     }
 
-    /// What the loops do: reclaim some parts, hand over what is due.
+    /// Does the work of the background tasks: reclaims some snapshot rows and parts, and purges the blocks that are
+    /// due.
     pub(super) fn purge(&mut self) {
         let limit = 1 + self.pick(3);
         let parts = |world: &Self| {
@@ -465,7 +466,7 @@ impl Test {
         self.run(Command::ReclaimSnapshot { limit }).unwrap();
         let outcome = self.run(Command::ReclaimParts { limit });
         self.expect("reclaim", &outcome, None);
-        assert!(before - parts(self) <= limit, "a step is bounded");
+        assert!(before - parts(self) <= limit, "one step reclaimed more parts than its limit");
         self.now_ms += self.rng.below(2 * SETTINGS.read_token_life_ms);
         self.apply(0);
         let plan = crate::background::key_purge::plan(&self.store, self.now_ms).unwrap();
@@ -476,7 +477,7 @@ impl Test {
             for range in &container.ranges {
                 for at in 0..range.count {
                     let block = block_id(container.container, range.first + at);
-                    assert!(self.model.purged.insert(block), "{block:#x} is handed over once");
+                    assert!(self.model.purged.insert(block), "{block:#x} was purged twice");
                 }
             }
         }

@@ -1,7 +1,7 @@
-//! Checksums and etags of objects made of parts (S3 User Guide, "Checking object integrity").
+//! Checksums and ETags of multipart objects (S3 User Guide, "Checking object integrity").
 //!
-//! A composite checksum is the checksum of the parts' checksums, one after another. A full-object checksum is that of the bytes; CRCs
-//! of parts combine to it without reading a byte, hashes do not.
+//! A composite checksum is the checksum of the parts' concatenated checksums. A full-object checksum covers the
+//! object's data. It can be computed from the parts' CRCs without reading the data, but not from the parts' hashes.
 
 use bytes::Bytes;
 use crc_fast::CrcAlgorithm;
@@ -9,7 +9,7 @@ use md5::{Digest, Md5};
 
 use crate::tables::key::ChecksumRow;
 
-/// What a checksum's number on the wire means.
+/// A checksum algorithm, decoded from its number on the wire.
 #[derive(Clone, Copy)]
 enum Algorithm {
     Crc32(CrcAlgorithm),
@@ -28,7 +28,7 @@ fn algorithm(number: u32) -> Option<Algorithm> {
     })
 }
 
-/// How many bytes a checksum of this number has; `None` where the number is not known.
+/// Returns the length in bytes of a checksum with this algorithm number, or `None` if the number is unknown.
 pub fn value_length(number: u32) -> Option<usize> {
     Some(match algorithm(number)? {
         Algorithm::Crc32(_) => 4,
@@ -37,8 +37,10 @@ pub fn value_length(number: u32) -> Option<usize> {
     })
 }
 
-/// The checksum of an object made of parts of these lengths and checksums. `None` where it cannot be had: a part has none or one
-/// of another algorithm, or the whole is asked for of a hash.
+/// Computes an object's checksum from the lengths and checksums of its parts.
+///
+/// Returns `None` if a part has no checksum or uses a different algorithm, or if a full-object checksum is requested
+/// for a hash algorithm.
 pub fn whole<'a>(
     number: u32,
     composite: bool,
@@ -75,7 +77,7 @@ pub fn whole<'a>(
     Some(ChecksumRow { algorithm: number, value: value.into(), composite, parts: if composite { count } else { 0 } })
 }
 
-/// MD5 of the parts' MD5s; `None` where a part has none.
+/// Returns the MD5 of the parts' concatenated MD5s, or `None` if a part has no MD5.
 pub fn etag<'a>(parts: impl Iterator<Item = &'a Bytes>) -> Option<Bytes> {
     let mut hash = Md5::new();
     for md5 in parts {
@@ -110,7 +112,7 @@ mod tests {
             if number <= 3 {
                 assert_eq!(full.unwrap().value, sum(number, &texts.concat()).value, "algorithm {number}");
             } else {
-                assert_eq!(full, None, "hashes do not combine");
+                assert_eq!(full, None, "hashes cannot be combined");
             }
             let joined: Vec<u8> = sums.iter().flat_map(|sum| sum.value.to_vec()).collect();
             let composite = whole(number, true, parts()).unwrap();

@@ -1,7 +1,7 @@
-//! Multipart uploads: one row per upload, one row per part; completion joins without moving anything.
+//! Multipart uploads. Each upload and each part has one row, and completing an upload moves no data.
 //!
-//! A completed key's row names its upload, and the upload's part rows stay as the object's parts. So completing 10,000 parts writes one
-//! row, deleting such an object is one row too, and a Complete that is sent again is recognised by the key row.
+//! The completed key's row refers to its upload, whose part rows remain as the object's parts. Completing or deleting
+//! an object of 10,000 parts therefore writes a single row, and the key row identifies a retried completion.
 
 use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
@@ -28,12 +28,12 @@ use crate::tables::upload::{self, UploadId, UploadRow};
 use crate::tables::{decode, encode};
 use std::ops::Bound;
 
-/// There is no such upload.
+/// Returns the error for an upload that does not exist.
 pub(crate) fn no_upload(upload: impl std::fmt::Display) -> Error {
-    Error::new(ErrorCode::UploadNotFound, format!("multipart upload `{upload}` of this key does not exist"))
+    Error::new(ErrorCode::UploadNotFound, format!("multipart upload `{upload}` does not exist for this key"))
 }
 
-/// Begins an upload.
+/// Starts a multipart upload.
 pub(crate) fn initiate(tx: &mut Tx<'_>, initiate: InitiateUpload) -> Result<Op, Stop> {
     let bucket_row = tx.bucket(&initiate.address)?;
     let bucket = BucketId(bucket_row.id);
@@ -42,7 +42,7 @@ pub(crate) fn initiate(tx: &mut Tx<'_>, initiate: InitiateUpload) -> Result<Op, 
     if bucket_row.layout() == Layout::FileSystemOptimized && Path::parse(initiate.key.as_bytes())?.is_directory {
         return Err(Error::new(
             ErrorCode::NotAFile,
-            format!("`{}` names a directory, which has no bytes", initiate.key),
+            format!("cannot start a multipart upload: `{}` is a directory path", initiate.key),
         )
         .into());
     }
@@ -60,33 +60,34 @@ pub(crate) fn initiate(tx: &mut Tx<'_>, initiate: InitiateUpload) -> Result<Op, 
     Ok(Op::UploadInitiated(om::UploadInitiated { upload: id.to_string(), initiated_ms: tx.stamp.now_ms }))
 }
 
-/// Makes or replaces a part.
+/// Creates or replaces a part.
 pub(crate) fn commit_part(tx: &mut Tx<'_>, commit: CommitPart) -> Result<Op, Stop> {
     let bucket_row = tx.bucket(&commit.address)?;
     let bucket = BucketId(bucket_row.id);
     let upload =
         upload::get(tx.view, bucket, commit.key.as_bytes(), commit.upload)?.ok_or_else(|| no_upload(commit.upload))?;
     if commit.part == 0 || u32::from(commit.part) > PART_NUMBER_MAX {
-        let message = format!("part number {}; 1 to {PART_NUMBER_MAX} are possible", commit.part);
+        let message = format!("part number must be from 1 to {PART_NUMBER_MAX}, not {}", commit.part);
         return Err(Error::invalid(message).into());
     }
     if commit.length.saturating_sub(commit.overhead) > PUT_LENGTH_MAX {
-        let message = format!("a part of {} bytes; {PUT_LENGTH_MAX} are the most", commit.length);
+        let message = format!("part of {} bytes exceeds the maximum of {PUT_LENGTH_MAX} bytes", commit.length);
         return Err(Error::new(ErrorCode::TooLarge, message).into());
     }
     if let (Some(asked), Some(given)) = (&upload.checksum, &commit.checksum)
         && asked.algorithm != given.algorithm
     {
-        let message = format!("a checksum of algorithm {}; the upload began with {}", given.algorithm, asked.algorithm);
+        let message =
+            format!("the part uses checksum algorithm {}, but the upload uses {}", given.algorithm, asked.algorithm);
         return Err(Error::invalid(message).into());
     }
     if upload.meta.as_ref().is_some_and(|meta| meta.encryption.is_some()) == commit.salt.is_empty() {
-        return Err(Error::invalid("a part is encrypted where its upload is, and only there").into());
+        return Err(Error::invalid("a part must be encrypted if and only if its upload is encrypted").into());
     }
     let replication = upload.replication();
     let of_blocks = replication.unwrap_or_else(|| key::replication_of(bucket_row.replication));
     claim(tx, commit.holder, of_blocks, &commit.grants, &commit.blocks, commit.length)?;
-    // A part sent again wins.
+    // A part that is uploaded again replaces the previous one.
     let old = part::get(tx.view, bucket, commit.upload, commit.part)?;
     if let Some(old) = &old {
         tx.free_slices(&old.slices);
@@ -109,13 +110,13 @@ pub(crate) fn commit_part(tx: &mut Tx<'_>, commit: CommitPart) -> Result<Op, Sto
     Ok(Op::PartCommitted(om::PartCommitted { modified_ms: row.modified_ms }))
 }
 
-/// Joins parts to a key. Parts that it does not name are freed.
+/// Completes an upload by creating a key from the listed parts. Parts that are not listed are freed.
 pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, Stop> {
     let bucket_row = tx.bucket(&complete.address)?;
     let bucket = BucketId(bucket_row.id);
     let Some(upload) = upload::get(tx.view, bucket, complete.key.as_bytes(), complete.upload)? else {
         return match find_object(tx.view, &bucket_row, complete.key.as_bytes(), None)?.map(|entry| entry.row) {
-            // Sent again: it is done.
+            // This is a retry of a completion that already succeeded.
             Some(row) if row.upload == complete.upload.0.as_slice() => Ok(Op::KeyCommitted(om::KeyCommitted {
                 generation: row.generation,
                 modified_ms: row.modified_ms,
@@ -170,7 +171,7 @@ pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, 
     Ok(Op::KeyCommitted(made))
 }
 
-/// Ends an upload.
+/// Aborts an upload and queues its parts to be freed.
 pub(crate) fn abort(tx: &mut Tx<'_>, address: &Address, key: &KeyName, id: UploadId) -> Result<Op, Stop> {
     let bucket = BucketId(tx.bucket(address)?.id);
     let upload = upload::get(tx.view, bucket, key.as_bytes(), id)?.ok_or_else(|| no_upload(id))?;
@@ -191,7 +192,7 @@ pub(crate) fn abort(tx: &mut Tx<'_>, address: &Address, key: &KeyName, id: Uploa
 
 fn check_order(parts: &[CompletedPart]) -> Result<(), Error> {
     if parts.is_empty() || parts.len() > PART_NUMBER_MAX as usize {
-        let message = format!("{} parts; 1 to {PART_NUMBER_MAX} are possible", parts.len());
+        let message = format!("an upload must have 1 to {PART_NUMBER_MAX} parts, not {}", parts.len());
         return Err(Error::invalid(message));
     }
     if parts.windows(2).any(|pair| matches!(pair, [a, b] if a.part >= b.part)) {
@@ -200,7 +201,7 @@ fn check_order(parts: &[CompletedPart]) -> Result<(), Error> {
     Ok(())
 }
 
-/// The rows of the named parts in order, and those not named with their numbers.
+/// Returns the rows of the parts that the request lists, in order, and the remaining parts with their numbers.
 fn choose(
     tx: &Tx<'_>,
     bucket: BucketId,
@@ -218,13 +219,13 @@ fn choose(
             Some(named) if named.part < u32::from(number) => return Err(bad(named.part, "was not uploaded")),
             Some(named) if named.part == u32::from(number) => {
                 if named.md5 != row.md5 {
-                    return Err(bad(named.part, "has another etag"));
+                    return Err(bad(named.part, "does not match the given ETag"));
                 }
                 let differs = |sum: &om::Checksum| {
                     row.checksum.as_ref().is_none_or(|row| row.algorithm != sum.algorithm || row.value != sum.value)
                 };
                 if named.checksum.as_ref().is_some_and(|sum| sum.algorithm != 0 && differs(sum)) {
-                    return Err(bad(named.part, "has another checksum"));
+                    return Err(bad(named.part, "does not match the given checksum"));
                 }
                 parts.push(row);
                 wanted.next();
@@ -242,22 +243,26 @@ fn check_lengths(complete: &CompleteUpload, parts: &[PartRow]) -> Result<(), Err
     let before_last = parts.len().saturating_sub(1);
     if let Some(at) = parts.iter().take(before_last).position(|part| part.own_length() < PART_LENGTH_MIN) {
         let number = complete.parts.get(at).map_or(0, |part| part.part);
-        let message = format!("part {number} is smaller than {PART_LENGTH_MIN} bytes and not the last");
+        let message = format!("part {number} is smaller than {PART_LENGTH_MIN} bytes and is not the last part");
         return Err(Error::new(ErrorCode::EntityTooSmall, message));
     }
     let length = parts.iter().fold(0u64, |sum, part| sum.saturating_add(part.own_length()));
     if length > OBJECT_LENGTH_MAX {
-        let message = format!("an object of {length} bytes; {OBJECT_LENGTH_MAX} are the most");
+        let message = format!("object of {length} bytes exceeds the maximum of {OBJECT_LENGTH_MAX} bytes");
         return Err(Error::new(ErrorCode::TooLarge, message));
     }
     if complete.expected_length != 0 && complete.expected_length != length {
-        let message = format!("the parts have {length} bytes together, not {}", complete.expected_length);
+        let message = format!("the parts add up to {length} bytes, but {} were expected", complete.expected_length);
         return Err(Error::invalid(message));
     }
     Ok(())
 }
 
-/// The object's checksum: of the kind the upload began with, or of the kind the client names now. What the client expects must be so.
+/// Computes the object's checksum, with the algorithm that the upload started with or else the one in the completion
+/// request.
+///
+/// # Errors
+/// `ChecksumMismatch` if the request contains a checksum that differs from the result.
 fn object_checksum(
     complete: &CompleteUpload,
     upload: &UploadRow,
@@ -271,7 +276,7 @@ fn object_checksum(
         let holds =
             computed.as_ref().is_some_and(|sum| sum.algorithm == expected.algorithm && sum.value == expected.value);
         if !holds {
-            let message = "the object's checksum is not the one that the parts give";
+            let message = "the given object checksum does not match the checksum computed from the parts";
             return Err(Error::new(ErrorCode::ChecksumMismatch, message));
         }
     }

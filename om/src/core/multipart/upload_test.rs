@@ -1,4 +1,4 @@
-//! An upload of as many parts as there may be. Here its 49 GiB are only numbers.
+//! Tests an upload with the maximum number of parts. Only the metadata of its 49 GiB is written.
 
 use bytes::Bytes;
 use ozone_common::id::{BucketId, ContainerId, GrantId};
@@ -14,7 +14,7 @@ use crate::tables::grant::GrantRange;
 use crate::tables::key;
 use crate::tables::upload::UploadId;
 
-/// A block for each part, with its grant.
+/// Acquires one block for each part, and returns each block with its grant.
 fn blocks(world: &mut World) -> Vec<(Block, GrantId)> {
     const COUNT: u32 = 500;
     let mut blocks = Vec::new();

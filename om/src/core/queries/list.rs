@@ -1,8 +1,9 @@
-//! Listings: pages in key order, of which the cost follows the page.
+//! Paginated listings in key order. The cost of a listing is proportional to the size of the page.
 //!
-//! Under a delimiter keys that share what stands before its first occurrence after the prefix are one entry, and the scan goes on behind
-//! them by seeking; how many there are does not matter. Positions are exclusive: everything on a page is greater than `start_after`,
-//! common prefixes too, so a page's last entry is the next page's start.
+//! With a delimiter, keys that are equal up to the first delimiter after the prefix form one entry, the common prefix.
+//! The scan seeks past these keys, so their number does not affect the cost. Start positions are exclusive: every entry
+//! on a page, including a common prefix, is greater than `start_after`. The last entry of a page is therefore the start
+//! position of the next page.
 
 use std::ops::Bound;
 
@@ -28,15 +29,18 @@ use crate::tables::upload::{self, UploadId, UploadRow};
 use crate::tables::volume::{self, VolumeRow};
 use crate::tables::{decode, usage};
 
-/// A page of more keys will likely be full, and gets its room at once.
+/// A page that exceeds this many keys is likely to fill up, so its full capacity is reserved at once.
 const FEW: usize = 32;
 
-/// LIMIT: entries of a page.
+/// Returns the page size for a requested limit, where 0 means the maximum.
+///
+/// LIMIT: a page has at most [`LIST_LIMIT_MAX`] entries.
 pub(crate) fn page_limit(asked: u32) -> usize {
     if asked == 0 { LIST_LIMIT_MAX as usize } else { asked.min(LIST_LIMIT_MAX) as usize }
 }
 
-/// Rows whose keys begin with `prefix`, from `from` on where that is not below; nothing where it is beyond them.
+/// Scans the rows whose keys start with `prefix`, beginning at `from` or at `prefix`, whichever is later. The scan is
+/// empty if `from` is past all such keys.
 pub(crate) fn scan_from<'a>(
     view: &'a dyn Read,
     table: Table,
@@ -56,7 +60,7 @@ pub(crate) fn scan_from<'a>(
     view.scan(table, start, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded), Direction::Forward)
 }
 
-/// The common prefix that a key falls under: up to and including the first delimiter after the prefix.
+/// Returns the common prefix of `key`: the part up to and including the first delimiter after `prefix`.
 pub(crate) fn common_prefix<'a>(key: &'a [u8], prefix: &[u8], delimiter: &[u8]) -> Option<&'a [u8]> {
     if delimiter.is_empty() {
         return None;
@@ -69,26 +73,27 @@ pub(crate) fn common_prefix<'a>(key: &'a [u8], prefix: &[u8], delimiter: &[u8]) 
     key.get(..prefix.len() + at + delimiter.len())
 }
 
-/// A row of a listing.
+/// An entry of a listing.
 enum Entry<T> {
-    /// A key of the table.
+    /// A single row of the table.
     Row(T),
-    /// Many of them.
+    /// A common prefix, which stands for one or more rows.
     Common(Bytes),
 }
 
-/// Where a listing's table is and how its row keys are made.
+/// The table that a listing scans, and the encoding of names in its row keys.
 struct Scan<'a> {
     view: &'a dyn Read,
     table: Table,
-    /// Row key that all rows with a given beginning of the name have in common.
+    /// Converts a name prefix to the row key prefix of all matching rows.
     row_prefix: &'a dyn Fn(&[u8]) -> Vec<u8>,
-    /// The name in a row's key.
+    /// Extracts the name from a row key.
     name: &'a dyn Fn(&[u8]) -> ozone_kvstore::Result<Bytes>,
 }
 
 impl Scan<'_> {
-    /// Calls `take` for each entry in order from `from` (a bound on row keys) on, until it says that the page is full. Answers whether it did.
+    /// Calls `visit` for each entry in order, starting at the row key `from`, until `visit` returns `false` because the
+    /// page is full. Returns whether the page was truncated.
     fn run(
         &self,
         prefix: &[u8],
@@ -131,14 +136,14 @@ impl Scan<'_> {
         }
     }
 
-    /// Where a page after `marker` begins where the marker is, or lies under, a common prefix.
+    /// Returns the start of the page after `marker`, if the marker is a common prefix or lies under one.
     fn after_common(&self, prefix: &[u8], delimiter: &[u8], marker: &[u8]) -> Option<Bound<Vec<u8>>> {
         let common = common_prefix(marker, prefix, delimiter)?;
         prefix_end(&(self.row_prefix)(common)).map(Bound::Included)
     }
 }
 
-/// A page of keys. Implicit directories are not listed; they hold something that is.
+/// Returns one page of a bucket's keys. Implicit directories are omitted, because each contains a key that is listed.
 pub(crate) fn keys(view: &NamespaceView<'_>, address: &Address, request: &om::ListKeys) -> Result<om::KeyList, Stop> {
     let bucket = find_bucket(view, address)?;
     let om::ListKeys { prefix, delimiter, start_after, .. } = request;
@@ -147,10 +152,12 @@ pub(crate) fn keys(view: &NamespaceView<'_>, address: &Address, request: &om::Li
         Err(Stop::Refused(_)) => return Ok(om::KeyList::default()),
         resolved => resolved?,
     };
-    // Within a snapshot names are those of then, and are answered as they were asked for.
+    // In a snapshot, the scan uses the paths of that time, and results are mapped back to the requested
+    // `.snapshot/NAME/` path.
     let (above, root) = (prefix.slice(..prefix.len() - rest_length), &path[..path.len() - rest_length]);
     if !root.is_empty() && !root.ends_with(b"/") {
-        // As a prefix it would match the directory's neighbours, which its snapshot does not show.
+        // Without a trailing slash, the prefix would also match the directory's siblings, which are not in its
+        // snapshot.
         return Ok(om::KeyList::default());
     }
     let whole = |name: Bytes| if above.is_empty() { name } else { [&above[..], &name[root.len()..]].concat().into() };
@@ -172,7 +179,7 @@ pub(crate) fn keys(view: &NamespaceView<'_>, address: &Address, request: &om::Li
     let mut page = om::KeyList::default();
     while let Some((name, row)) = walk.next()? {
         if !name.starts_with(prefix) {
-            // Above the prefix, or behind it.
+            // The name sorts before or after all names with the prefix.
             if name[..] > prefix[..] {
                 break;
             }
@@ -215,7 +222,7 @@ pub(crate) fn keys(view: &NamespaceView<'_>, address: &Address, request: &om::Li
     Ok(page)
 }
 
-/// A page of uploads under way.
+/// Returns one page of the multipart uploads in progress.
 pub(crate) fn uploads(view: &dyn Read, address: &Address, request: &om::ListUploads) -> Result<om::UploadList, Stop> {
     let id = BucketId(find_bucket(view, address)?.id);
     let row_prefix = |prefix: &[u8]| upload::prefix(id, prefix);
@@ -226,12 +233,12 @@ pub(crate) fn uploads(view: &dyn Read, address: &Address, request: &om::ListUplo
         Some(from) => from,
         None if marker.is_empty() => Bound::Unbounded,
         None if request.upload_marker.is_empty() => {
-            // All uploads of the marker's key are before the page.
+            // Without an upload id marker, the page starts after all uploads of the marker's key.
             prefix_end(&upload::key_prefix(id, marker)).map_or(Bound::Unbounded, Bound::Included)
         }
         None => {
             let after = UploadId::parse(&request.upload_marker).ok_or_else(|| {
-                ozone_common::Error::invalid(format!("upload id marker `{}` is none", request.upload_marker))
+                ozone_common::Error::invalid(format!("invalid upload id marker `{}`", request.upload_marker))
             })?;
             Bound::Excluded(upload::key(id, marker, after))
         }
@@ -260,7 +267,7 @@ pub(crate) fn uploads(view: &dyn Read, address: &Address, request: &om::ListUplo
     Ok(page)
 }
 
-/// A page of an upload's parts.
+/// Returns one page of an upload's parts.
 pub(crate) fn parts(
     view: &dyn Read,
     address: &Address,
@@ -297,7 +304,7 @@ pub(crate) fn parts(
     Ok(page)
 }
 
-/// A page of volumes.
+/// Returns one page of volumes.
 pub(crate) fn volumes(view: &dyn Read, request: &om::ListVolumes) -> Result<om::VolumeList, Stop> {
     let limit = page_limit(request.limit);
     let mut page = om::VolumeList::default();
@@ -315,7 +322,7 @@ pub(crate) fn volumes(view: &dyn Read, request: &om::ListVolumes) -> Result<om::
     Ok(page)
 }
 
-/// A page of a volume's buckets.
+/// Returns one page of a volume's buckets.
 pub(crate) fn buckets(
     view: &dyn Read,
     request: &om::ListBuckets,

@@ -1,4 +1,4 @@
-//! Listings against a sorted list of keys: odd keys, every kind of delimiter, tiny pages.
+//! Compares listings with a sorted set of keys, using unusual keys, various delimiters and very small pages.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,8 @@ use crate::core::NamespaceView;
 use crate::core::command::*;
 use crate::core::test_support::{World, address, bucket, name, put};
 
-/// What a listing shows, from a sorted list of keys.
+/// Returns the expected page for a sorted set of keys, and whether it is truncated. Each entry has a flag that is set
+/// for a common prefix.
 pub(crate) fn model_page(
     keys: &BTreeSet<Vec<u8>>,
     prefix: &[u8],

@@ -1,4 +1,5 @@
-//! Reads of single rows, as the wire has them. Linearizable where the caller passed a read barrier before.
+//! Lookups of single volumes, buckets and keys, and their conversion to wire messages. A lookup is linearizable if the
+//! caller has passed a read barrier.
 
 use std::ops::Bound;
 
@@ -28,7 +29,7 @@ use crate::tables::version::{VersionId, VersionRow};
 use crate::tables::volume::{self, VolumeRow, VolumeUsageRow};
 use crate::tables::{self, corrupt, decode, value};
 
-/// A volume as the wire has it.
+/// Converts a volume to its wire form.
 pub fn volume_info(name: &str, row: &VolumeRow, usage: &VolumeUsageRow) -> om::VolumeInfo {
     om::VolumeInfo {
         name: name.to_owned(),
@@ -43,12 +44,12 @@ pub fn volume_info(name: &str, row: &VolumeRow, usage: &VolumeUsageRow) -> om::V
     }
 }
 
-/// Most bytes that a commit to this bucket may carry now; 0 = none.
+/// Returns the maximum size in bytes of an inline value in this bucket, or 0 if inline values are not allowed.
 pub fn inline_max(setting: u32, bucket: &BucketRow, members: u32) -> u32 {
     inline_max_of(setting, bucket, key::replication_of(bucket.replication), members)
 }
 
-/// The same of a key that is kept in a way of its own.
+/// Returns the same limit as [`inline_max`] for a key that overrides the bucket's replication.
 pub fn inline_max_of(setting: u32, bucket: &BucketRow, replication: Replication, members: u32) -> u32 {
     match bucket.inline {
         1 => setting,
@@ -58,7 +59,7 @@ pub fn inline_max_of(setting: u32, bucket: &BucketRow, replication: Replication,
     }
 }
 
-/// A bucket as the wire has it; of a link only what is its own.
+/// Converts a bucket to its wire form. For a link, only the link's own fields are set.
 pub fn bucket_info(volume: &str, bucket: &str, row: &BucketRow, usage: &UsageRow, inline_max: u32) -> om::BucketInfo {
     if let Some(link) = &row.link {
         return om::BucketInfo {
@@ -96,13 +97,13 @@ pub fn bucket_info(volume: &str, bucket: &str, row: &BucketRow, usage: &UsageRow
     }
 }
 
-/// A volume.
+/// Looks up a volume and its usage.
 pub(crate) fn info_volume(view: &dyn Read, name: &str) -> Result<om::VolumeInfo, Stop> {
     let row = volume::get(view, name)?.ok_or_else(|| no_volume(name))?;
     Ok(volume_info(name, &row, &quota::of_volume(view, name)?))
 }
 
-/// A bucket with its usage.
+/// Looks up a bucket and its usage. For a link, returns the target's properties with the link's owner and timestamps.
 pub(crate) fn info_bucket(
     view: &dyn Read,
     address: &Address,
@@ -122,61 +123,63 @@ pub(crate) fn info_bucket(
     let om::BucketInfo { owner, created_ms, modified_ms, source, .. } = own.clone();
     match find_bucket(view, address) {
         Ok(real) => Ok(om::BucketInfo { owner, created_ms, modified_ms, source, ..described(&real)? }),
-        // It leads nowhere.
+        // The link is dangling.
         Err(Stop::Refused(_)) => Ok(own),
         Err(stop) => Err(stop),
     }
 }
 
-/// A key and where its bytes are.
+/// A key's metadata and the location of its data.
 #[derive(Debug)]
 pub(crate) struct Found {
     /// Revision of the bucket's settings.
     pub settings: u64,
-    /// As the wire has it.
+    /// The key's metadata in wire form.
     pub info: om::KeyInfo,
-    /// Blocks in order, with where they start in the key. Filled where data is wanted.
+    /// The key's blocks in order, each with its offset in the key. Empty unless data was requested.
     pub blocks: Vec<(BlockId, common::Block, u64)>,
-    /// The bytes, where they are inline and data is wanted.
+    /// The inline value, if the key has one and data was requested.
     pub inline: Option<Bytes>,
     /// CRC32C of `inline`.
     pub inline_crc32c: Option<u32>,
 }
 
-/// A key's row with its bucket's.
+/// The result of [`find_key`]: a key's row and its bucket's row.
 pub(crate) struct KeyAt {
-    /// The bucket's.
+    /// The bucket's row.
     pub bucket: BucketRow,
-    /// The key's.
+    /// The key's row.
     pub row: KeyRow,
-    /// It is a delete marker.
+    /// Whether the row is a delete marker.
     pub is_marker: bool,
-    /// It is seen through a snapshot.
+    /// Whether the key was found through a snapshot path.
     pub is_past: bool,
 }
 
-/// Which state of a key is asked for.
+/// Selects the version of a key that a lookup returns.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Wanted {
-    /// Of this content; 0 = any.
+    /// The content generation that the key must have, or 0 to accept any.
     pub content: u64,
-    /// This version; `None` = the latest.
+    /// The version to return, or `None` for the latest.
     pub version: Option<VersionId>,
-    /// A delete marker is an answer too.
+    /// Whether a delete marker is returned instead of `KeyNotFound`.
     pub markers: bool,
 }
 
 impl KeyAt {
-    /// Whether its bytes or parts are in other rows, so that they must be read from one snapshot with it.
+    /// Returns whether the key's inline value or parts are in other rows. The caller must then read all rows from one
+    /// consistent view of the store.
     pub fn spans_rows(&self, want_data: bool) -> bool {
         !self.row.upload.is_empty() || want_data && self.row.inline_copies != 0
     }
 }
 
-/// Finds a key's row.
+/// Looks up a key's row.
 ///
 /// # Errors
-/// `BucketNotFound`, `VolumeNotFound`, `KeyNotFound`, `VersionNotFound`; `KeyChanged` where its content is another.
+/// - `VolumeNotFound`, `BucketNotFound`, `KeyNotFound` or `VersionNotFound`.
+/// - `KeyChanged` if the key no longer has the content generation that `selector` requires.
 pub(crate) fn find_key(
     view: &NamespaceView<'_>,
     address: &Address,
@@ -207,7 +210,7 @@ pub(crate) fn find_key(
     };
     let content = wanted.content;
     let changed = || {
-        let message = format!("key `{name}` has other bytes by now");
+        let message = format!("key `{name}` was overwritten or deleted since it was last looked up");
         Stop::Refused(Error::new(ErrorCode::KeyChanged, message))
     };
     let found = found.filter(|found| wanted.markers || !found.is_marker());
@@ -220,14 +223,15 @@ pub(crate) fn find_key(
     }
 }
 
-/// Describes a key that [`find_key`] found in the same view.
+/// Returns the metadata of a key and, if `with_data` is set, its blocks or inline value. `view` must be the view in
+/// which [`find_key`] found the key.
 pub(crate) fn describe_key(view: &dyn Read, name: &KeyName, at: &KeyAt, want_data: bool) -> Result<Found, Stop> {
     let KeyAt { bucket, row, is_marker, is_past } = at;
     let id = BucketId(bucket.id);
     let info = key_info(name.to_shared(), row, bucket, true);
     let mut info = om::KeyInfo { delete_marker: *is_marker, ..info };
     if *is_past {
-        // Its path names the version already, and is no key that has versions.
+        // The snapshot path already identifies the version, and cannot be combined with a version id.
         info.version.clear();
     }
     let mut blocks = Vec::new();
@@ -241,16 +245,16 @@ pub(crate) fn describe_key(view: &dyn Read, name: &KeyName, at: &KeyAt, want_dat
     };
     if !row.upload.is_empty() {
         let upload =
-            UploadId::from_slice(&row.upload).ok_or_else(|| corrupt(key::TABLE, "an upload id not of 16 bytes"))?;
+            UploadId::from_slice(&row.upload).ok_or_else(|| corrupt(key::TABLE, "upload id is not 16 bytes long"))?;
         for entry in view.scan_prefix(part::TABLE, &part::prefix(id, upload), Bound::Unbounded)? {
             let (part_key, part_value) = entry?;
             let number = part::split(&part_key)?.2;
             let part: PartRow = decode(part::TABLE, part_value)?;
             if want_data {
                 let list = key::blocks(&part.slices, part.length);
-                add(list.ok_or_else(|| corrupt(part::TABLE, "a block id without container"))?);
+                add(list.ok_or_else(|| corrupt(part::TABLE, "block id has no valid container id"))?);
             }
-            // What was appended to is no object of parts any more.
+            // After an append, the key is no longer reported as a multipart object.
             if row.etag_parts != 0 {
                 info.parts.push(part_info(number, &part));
             }
@@ -261,12 +265,12 @@ pub(crate) fn describe_key(view: &dyn Read, name: &KeyName, at: &KeyAt, want_dat
     }
     let (inline, inline_crc32c) = if want_data { value::get(view, id, row)?.unzip() } else { (None, None) };
     if want_data && inline.is_none() && offset != row.length {
-        return Err(corrupt(key::TABLE, "blocks that are not as long as their key").into());
+        return Err(corrupt(key::TABLE, "block lengths do not add up to the key's length").into());
     }
     Ok(Found { settings: bucket.settings, info, blocks, inline, inline_crc32c })
 }
 
-/// Finds many keys of a bucket; those that are not there are left empty.
+/// Looks up several keys of a bucket. The result has an empty entry for each key that does not exist.
 ///
 /// # Errors
 /// `BucketNotFound`, `VolumeNotFound`.
@@ -288,7 +292,8 @@ pub(crate) fn stat_keys(view: &NamespaceView<'_>, address: &Address, names: &[Ke
     Ok(om::KeyStats { keys: names.iter().zip(rows).map(stat).collect::<Result<_, Stop>>()? })
 }
 
-/// A key as the wire has it, without parts.
+/// Converts a key to its wire form, without its parts. `full` includes the metadata that listings omit, such as user
+/// metadata and tags.
 pub(crate) fn key_info(name: Bytes, row: &KeyRow, bucket: &BucketRow, with_user: bool) -> om::KeyInfo {
     let owner = if row.owner.is_empty() { &bucket.owner } else { &row.owner };
     om::KeyInfo {
@@ -311,7 +316,8 @@ pub(crate) fn key_info(name: Bytes, row: &KeyRow, bucket: &BucketRow, with_user:
     }
 }
 
-/// What S3 lists of a key. The rest would be a good part of what a page costs, on either side.
+/// Converts a key to its wire form with only the fields of an S3 listing. The other fields would add considerably to
+/// the cost of a page, for both the OM and the gateway.
 pub(crate) fn brief_key_info(name: Bytes, mut row: KeyRow, bucket: &BucketRow) -> om::KeyInfo {
     row.content_type = 0;
     om::KeyInfo {
@@ -325,7 +331,7 @@ pub(crate) fn brief_key_info(name: Bytes, mut row: KeyRow, bucket: &BucketRow) -
     }
 }
 
-/// A part as the wire has it.
+/// Converts a part to its wire form.
 pub(crate) fn part_info(number: u16, row: &PartRow) -> om::PartInfo {
     om::PartInfo {
         part: u32::from(number),

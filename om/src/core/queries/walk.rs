@@ -1,4 +1,4 @@
-//! A bucket's entries in the order of their whole names, from any name on, now or at an earlier moment.
+//! Iterates over a bucket's entries in the order of their full paths, in the current state or in a snapshot.
 
 use std::ops::Bound;
 
@@ -11,21 +11,21 @@ use crate::core::{NamespaceView, Stop};
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key::KeyRow;
 
-/// A directory that is being walked through.
+/// A directory that the walk has entered.
 struct Level<'a> {
     id: DirectoryId,
-    /// Its path, with the slash at the end; empty for the bucket's own.
+    /// The directory's path with a trailing slash, or empty for the bucket's root.
     path: Vec<u8>,
-    /// Where to begin, until the rows are opened.
+    /// The name at which the scan starts when `rows` is opened.
     from: Bound<Vec<u8>>,
     rows: Option<Entries<'a>>,
 }
 
-/// See the module. A directory comes right before what is in it.
+/// A depth-first iterator over a bucket's entries. A directory is returned immediately before its contents.
 pub(crate) struct Walk<'a> {
     view: &'a NamespaceView<'a>,
     bucket: BucketId,
-    /// Names are paths.
+    /// Whether the bucket has directories (layout FILE_SYSTEM_OPTIMIZED).
     is_tree: bool,
     moment: Moment,
     levels: Vec<Level<'a>>,
@@ -34,7 +34,7 @@ pub(crate) struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
-    /// Begins with the first entry whose path is at, or after, that of `from`.
+    /// Starts a walk at the first entry whose path satisfies the lower bound `from`.
     pub fn from(
         view: &'a NamespaceView<'a>,
         bucket: &BucketRow,
@@ -59,7 +59,8 @@ impl<'a> Walk<'a> {
             let slash = rest.iter().position(|byte| *byte == b'/');
             let name = slash.map_or(rest, |slash| &rest[..=slash]);
             let whole = slash.is_none_or(|slash| slash + 1 == rest.len());
-            // Of what begins with a part that is passed by, all comes before or after the path as the part does.
+            // Entries in this directory compare with the full path as they compare with this component. If the walk
+            // starts inside that subdirectory, this level resumes after it.
             let from = match whole && included {
                 true => Bound::Included(name.to_vec()),
                 false => Bound::Excluded(name.to_vec()),
@@ -74,8 +75,8 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Lets a walk through a snapshot end with the paths that begin with `prefix`, so that it does not search the rest
-    /// of the bucket for the snapshot's next key. The walk must begin at or after `prefix`.
+    /// Limits a walk through a snapshot to the paths that start with `prefix`, so that it does not search the rest of
+    /// the bucket for the snapshot's next key. The walk must start at or after `prefix`.
     pub fn within(mut self, prefix: &[u8]) -> Self {
         if self.moment.is_some() {
             self.within = prefix.to_vec();
@@ -83,7 +84,7 @@ impl<'a> Walk<'a> {
         self
     }
 
-    /// The next entry: its name and its row.
+    /// Returns the path and row of the next entry.
     pub fn next(&mut self) -> Result<Option<(Bytes, KeyRow)>, Stop> {
         while let Some(level) = self.levels.last_mut() {
             let prefix = if self.is_tree { child(level.id, b"", false) } else { Vec::new() };
@@ -92,7 +93,7 @@ impl<'a> Walk<'a> {
                 closed => {
                     let from = level.from.as_ref().map(|name| [&prefix[..], name].concat());
                     let from = from.as_ref().map(|name| &name[..]);
-                    // In a directory above the prefix's own, all entries that are left sort after the prefix.
+                    // In an ancestor of the prefix's directory, all remaining entries sort after the prefix.
                     let rest = self.within.strip_prefix(&level.path[..]).unwrap_or_default();
                     let bounded;
                     let scanned = match rest {
@@ -123,7 +124,7 @@ impl<'a> Walk<'a> {
         Ok(None)
     }
 
-    /// Passes by what is in the directory that [`Walk::next`] just gave.
+    /// Skips the contents of the directory that [`Walk::next`] just returned.
     pub fn skip(&mut self) {
         self.levels.pop();
     }

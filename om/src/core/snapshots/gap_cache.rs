@@ -1,8 +1,8 @@
 //! A cache of the name ranges in which a snapshot has no key.
 //!
-//! Skip pointers ([`super::skip_pointer`]) do not cover rows that only other snapshots keep, nor rows written before pointers
-//! existed. A listing that had to read many such rows records the range here, and later listings jump over it. A
-//! snapshot never changes, so an entry never becomes wrong. Only reads of committed rows use the cache.
+//! Skip pointers ([`super::skip_pointer`]) do not cover rows that only other snapshots keep, or rows written by
+//! releases without pointers. A listing that had to read many such rows records the range here, and later listings jump
+//! over it. A snapshot never changes, so an entry never becomes stale. Only reads of committed rows use the cache.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use ozone_common::id::BucketId;
 use parking_lot::Mutex;
 
-/// LIMIT: cached ranges, of two names each.
+/// LIMIT: cached ranges. Each range stores two names.
 const ENTRIES_MAX: usize = 32 << 10;
 
 /// A bucket and the sequence number of one of its snapshots.
@@ -19,7 +19,7 @@ pub(super) type Snapshot = (BucketId, u64);
 /// The first name after a range; `None` is the end of the bucket.
 pub(super) type End = Option<Bytes>;
 
-/// The ends of disjoint ranges by snapshot and first name.
+/// Disjoint name ranges, stored as a map from snapshot and first name to the range's end.
 #[derive(Default)]
 pub(crate) struct Gaps(Mutex<BTreeMap<(Snapshot, Bytes), End>>);
 
@@ -53,7 +53,7 @@ impl Gaps {
             end = end.zip(other).map(|(end, other)| end.max(other));
         }
         if gaps.len() >= ENTRIES_MAX {
-            // Ranges that are still in use are found again; those of deleted snapshots are gone for good.
+            // Listings add the ranges that are still in use again. This also drops the ranges of deleted snapshots.
             gaps.clear();
         }
         gaps.insert((snapshot, start), end);

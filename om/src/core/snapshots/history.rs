@@ -1,7 +1,9 @@
-//! What was there at an earlier moment, and what becomes of rows that leave.
+//! The row history behind snapshots: reads a bucket as of a snapshot, and preserves rows that are replaced or deleted.
 //!
-//! A snapshot is a moment, so making one costs nothing. A row that leaves stays in `past` where a snapshot shows it: one that was made after the row came,
-//! and before it left. The bytes of a key stay for as long as any row of theirs may be shown: from the command that made them on, whatever names they had since.
+//! A snapshot is only a sequence number, so creating one copies nothing. A replaced or deleted row moves to `past` if
+//! it is visible in a snapshot, that is, if a snapshot was created during the row's lifetime. A key's data is retained
+//! as long as any row that refers to it may be visible, counting from the command that wrote the data and across later
+//! renames.
 
 use std::ops::Bound;
 
@@ -20,13 +22,13 @@ use crate::tables::snapshot::{self, ChangeRow};
 use crate::tables::usage::UsageRow;
 use crate::tables::{self, decode, encode};
 
-/// A moment at which a bucket is looked at: that of a snapshot, or `None` for now.
+/// The point in a bucket's history to read: a snapshot's sequence number, or `None` for the current state.
 pub(crate) type Moment = Option<u64>;
 
-/// Names with their rows, in order.
+/// An iterator over names and their rows, in name order.
 pub(crate) type Entries<'a> = Box<dyn Iterator<Item = Result<(Bytes, KeyRow), Stop>> + Send + 'a>;
 
-/// The row that was there at a moment.
+/// Returns the row that `name` had at `as_of`.
 pub(crate) fn row_at(view: &dyn Read, bucket: BucketId, name: &[u8], moment: Moment) -> Result<Option<KeyRow>, Stop> {
     let current = key::get(view, bucket, name)?;
     let Some(moment) = moment else { return Ok(current) };
@@ -34,7 +36,8 @@ pub(crate) fn row_at(view: &dyn Read, bucket: BucketId, name: &[u8], moment: Mom
         return Ok(current);
     }
     let from = past::key(bucket, name, moment);
-    // Others that were there since an earlier command left before this one came.
+    // Only the newest row written at or before the snapshot can be visible. Older rows were removed before it was
+    // written.
     let Some(entry) = view.scan_prefix(past::TABLE, &past::prefix(bucket, name), Bound::Included(&from))?.next() else {
         return Ok(None);
     };
@@ -42,7 +45,7 @@ pub(crate) fn row_at(view: &dyn Read, bucket: BucketId, name: &[u8], moment: Mom
     Ok(row.filter(|_| moment < removed))
 }
 
-/// Rows whose names begin with `prefix`, from a name on, as they were at a moment.
+/// Scans the rows at `as_of` whose names start with `prefix`, beginning at `from`.
 pub(crate) fn entries<'a>(
     view: &'a NamespaceView<'a>,
     bucket: BucketId,
@@ -79,17 +82,18 @@ fn as_ref<T: AsRef<[u8]>>(bound: &Bound<T>) -> Bound<&[u8]> {
     }
 }
 
-/// When and how a row leaves.
+/// The timing of a row's removal.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Leaving {
-    /// Number of the command after which it was not there; 0 = this one.
+    /// Sequence number of the command that removed the row, or 0 for the current command.
     pub removed: u64,
-    /// Its bytes are freed no earlier.
+    /// The earliest time at which the row's data may be freed.
     pub not_before_ms: u64,
 }
 
 impl Tx<'_> {
-    /// The latest snapshot of a bucket before a moment; 0 = this command's.
+    /// Returns the bucket's latest snapshot before `sequence`, or 0 if there is none. A `sequence` of 0 means the
+    /// current command.
     fn snapshot_before(&mut self, bucket: BucketId, moment: u64) -> Result<u64, Stop> {
         match moment {
             0 => self.last_snapshot(bucket),
@@ -97,6 +101,7 @@ impl Tx<'_> {
         }
     }
 
+    /// Appends a change at `sequence` to the bucket's change journal. A `sequence` of 0 means the current command.
     fn journal(&mut self, bucket: BucketId, moment: u64, row: &ChangeRow) {
         let by = self.stamp.sequence;
         let moment = if moment == 0 { by } else { moment };
@@ -105,11 +110,11 @@ impl Tx<'_> {
         self.changes += 1;
     }
 
-    /// Puts a row where none is any more.
+    /// Stores a key row. The caller must already have retired or superseded any previous row of that name.
     pub fn put_row(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<(), Stop> {
         let snapshot = self.last_snapshot(bucket)?;
         let skip_to = if snapshot == 0 { None } else { skip_pointer::pointer(self.view, bucket, name, snapshot)? };
-        // A pointer that the row brings along belongs to another name or an older snapshot.
+        // Any pointer already in the row was computed for another name or an older snapshot.
         let value = if row.skip_to == skip_to { encode(row) } else { encode(&KeyRow { skip_to, ..row.clone() }) };
         self.batch.put(key::TABLE, key::key(bucket, name), value);
         if row.directory != 0 {
@@ -123,7 +128,7 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// A row leaves for good. Its bytes are freed, unless a snapshot shows them.
+    /// Handles the permanent removal of a row. Frees the row's data, unless the data is visible in a snapshot.
     pub fn retire(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow, leaving: Leaving) -> Result<(), Stop> {
         self.end_lease(bucket, row.lease)?;
         let snapshot = self.snapshot_before(bucket, leaving.removed)?;
@@ -138,7 +143,8 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// A row makes way for another one of the same content. Answers the other one, to be changed and put.
+    /// Prepares to replace a row with one that has the same data, and preserves the old row if it is visible in a
+    /// snapshot. Returns the new row, which the caller modifies and stores.
     pub fn supersede(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<KeyRow, Stop> {
         let shown = self.last_snapshot(bucket)? >= row.since();
         if shown {
@@ -152,7 +158,8 @@ impl Tx<'_> {
         })
     }
 
-    /// A row makes way for another one, and its bytes live on as an earlier version.
+    /// Preserves a row that is becoming a noncurrent version, if it is visible in a snapshot. The version keeps the
+    /// data.
     pub fn outlive(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<(), Stop> {
         if self.last_snapshot(bucket)? >= row.since() {
             self.keep(bucket, name, row, true, 0, false)?;
@@ -160,6 +167,7 @@ impl Tx<'_> {
         Ok(())
     }
 
+    /// Stores a row in `past` and records the change in the journal. `shares_data` is set if a newer row owns the data.
     fn keep(
         &mut self,
         bucket: BucketId,
@@ -171,7 +179,8 @@ impl Tx<'_> {
     ) -> Result<(), Stop> {
         let when = if removed == 0 { self.stamp.sequence } else { removed };
         let key = past::key(bucket, name, row.since());
-        // An earlier version may have got other tags since a snapshot that shows it.
+        // A noncurrent version's tags may have changed since the snapshot, so a row that is already preserved takes
+        // precedence.
         let shown = tables::get::<PastRow>(self.view, past::TABLE, &key)?.and_then(|past| past.row);
         let shown = shown.unwrap_or_else(|| KeyRow { lease: 0, skip_to: None, ..row.clone() });
         self.batch.put(past::TABLE, key, encode(&PastRow { row: Some(shown), removed: when, earlier }));
@@ -181,7 +190,7 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// A directory is no longer where it was.
+    /// Records that a directory was moved or removed. Its old location is kept only if it is visible in a snapshot.
     fn leave_directory(&mut self, bucket: BucketId, row: &KeyRow, removed: u64, shown: bool) {
         if row.directory == 0 {
             return;
@@ -201,13 +210,13 @@ impl Tx<'_> {
         }
     }
 
-    /// Drops a row of `past` that no snapshot shows any more.
+    /// Deletes a row of `past` that is no longer visible in any snapshot, and frees its data if the row owns the data.
     pub fn forget_past(&mut self, bucket: BucketId, key: Vec<u8>, past: &PastRow) -> Result<(), Stop> {
         self.batch.delete(past::TABLE, key);
         let Some(row) = &past.row else { return Ok(()) };
         if !past.earlier {
             self.free_content(bucket, row, 0);
-            // The bucket may be gone.
+            // The bucket may have been deleted.
             if bucket::by_id(self.view, bucket)?.is_some() {
                 self.usage(bucket, DirectoryId::ROOT)?.release(row);
             }
@@ -218,20 +227,21 @@ impl Tx<'_> {
 }
 
 impl UsageRow {
-    /// A row's bytes are kept for snapshots.
+    /// Counts a row whose data is retained for snapshots.
     fn keep(&mut self, row: &KeyRow) {
         self.kept += 1;
         self.kept_bytes = self.kept_bytes.saturating_add(row.replicated_bytes());
     }
 
-    /// They are not any more.
+    /// Stops counting a row whose data was retained for snapshots.
     fn release(&mut self, row: &KeyRow) {
         self.kept = self.kept.saturating_sub(1);
         self.kept_bytes = self.kept_bytes.saturating_sub(row.replicated_bytes());
     }
 }
 
-/// The path of a directory at a moment, with the slash at its end; `None` where nothing led to it then.
+/// Returns the path, with a trailing slash, that a directory had at `sequence`. Returns `None` if the directory was not
+/// reachable from the root at that time.
 pub(crate) fn directory_path(
     view: &dyn Read,
     bucket: BucketId,
@@ -249,7 +259,7 @@ pub(crate) fn directory_path(
     Ok(Some(path))
 }
 
-/// Whether any snapshot of a bucket lies in `[from, to)`.
+/// Returns whether the bucket has a snapshot with a sequence number in `[from, to)`.
 pub(crate) fn is_shown(view: &dyn Read, bucket: BucketId, from: u64, to: u64) -> Result<bool, Stop> {
     let latest = snapshot::latest_before(view, bucket, to)?;
     Ok(latest != 0 && latest >= from)

@@ -1,7 +1,8 @@
-//! Scans the rows of a bucket as they were at a snapshot, at a cost that follows the rows returned.
+//! Scans a bucket's rows as of a snapshot, at a cost proportional to the number of rows returned.
 //!
-//! The tables `key` and `past` are read in step, so that neither is read beyond the last name returned. Long runs of
-//! rows that the snapshot does not contain are jumped over by [`super::skip_pointer`] pointers and cached [`super::gap_cache`].
+//! The tables `key` and `past` are merged, so neither is read beyond the last name returned. The scan jumps over long
+//! runs of rows that are not in the snapshot by using skip pointers ([`super::skip_pointer`]) and cached gaps
+//! ([`super::gap_cache`]).
 
 use std::ops::Bound;
 
@@ -15,11 +16,11 @@ use crate::tables::decode;
 use crate::tables::key::{self, KeyRow};
 use crate::tables::past::{self, PastRow};
 
-/// Rows skipped between two lookups in the cache of gaps.
+/// Number of skipped rows between two lookups in the gap cache.
 const LOOKUP_EVERY: usize = 16;
-/// A run of this many skipped rows is cached.
+/// Minimum length of a run of skipped rows that is added to the gap cache.
 const GAP_ROWS_MIN: usize = 256;
-/// After this many rows of one name in `past`, the scan seeks instead of reading on.
+/// After reading this many rows of one name in `past`, the scan seeks instead of reading further.
 const VERSIONS_READ_MAX: usize = 8;
 
 /// A scan of one table, with its next row read ahead.
@@ -37,7 +38,7 @@ impl<'a> Cursor<'a> {
         Ok(cursor)
     }
 
-    /// Continues with other rows of the same table.
+    /// Replaces the scan with another scan of the same table.
     fn restart(&mut self, rows: Rows<'a>) -> Result<(), Stop> {
         self.rows = rows;
         self.advance().map(drop)
@@ -62,7 +63,7 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// The names and rows of a snapshot that begin with a prefix, in order.
+/// An iterator over a snapshot's names and rows that start with a prefix, in name order.
 pub(super) struct SnapshotScan<'a> {
     view: &'a NamespaceView<'a>,
     gaps: Option<&'a Gaps>,
@@ -110,13 +111,13 @@ impl<'a> SnapshotScan<'a> {
         Ok(scan)
     }
 
-    /// Continues in `key` at a name; `None` ends that scan.
+    /// Moves the scan of `key` to a name, or ends that scan if `name` is `None`.
     fn seek_current(&mut self, name: Option<&[u8]>) -> Result<(), Stop> {
         let (prefix, from) = (key::key(self.bucket, &self.prefix), name.map(|name| key::key(self.bucket, name)));
         self.current.restart(self.rows(key::TABLE, &prefix, from.as_deref())?)
     }
 
-    /// Continues in `past` at a row key; `None` ends that scan.
+    /// Moves the scan of `past` to a row key, or ends that scan if `from` is `None`.
     fn seek_past(&mut self, from: Option<Vec<u8>>) -> Result<(), Stop> {
         self.past.restart(self.rows(past::TABLE, &past::beginning(self.bucket, &self.prefix), from.as_deref())?)
     }
@@ -145,7 +146,7 @@ impl<'a> SnapshotScan<'a> {
 
     /// Consumes the rows of `name` in `past`, and returns the one that the snapshot contains.
     fn take_past(&mut self, name: &Bytes) -> Result<Option<KeyRow>, Stop> {
-        // The rows of a name are ordered from the newest. Only the first one that is as old as the snapshot counts.
+        // A name's rows are ordered newest first. Only the first row written at or before the snapshot can be visible.
         let (mut first_old, mut read) = (None, 0);
         while let Some((row_key, value)) = self.past.take(name)? {
             if first_old.is_none() && past::split(&row_key)?.1 <= self.snapshot {

@@ -1,4 +1,4 @@
-//! Listings of snapshots: their content against a model, and their cost in rows read.
+//! Tests the content of snapshot listings against a model, and their cost in rows read.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -59,7 +59,7 @@ impl Fixture {
         self.world.run(command).unwrap();
     }
 
-    /// Lists a snapshot in pages; returns its keys and the highest cost of a page.
+    /// Lists a snapshot page by page. Returns its keys and the highest cost of any page.
     fn list(&mut self, snapshot: &str, prefix: &str, limit: u32) -> (Vec<String>, usize) {
         self.world.apply(0);
         let root = format!(".snapshot/{snapshot}/");
@@ -155,7 +155,7 @@ fn listings_equal_the_model_whatever_happens_after_a_snapshot() {
         let mut it = Fixture::new(seed, LAYOUTS[seed as usize % 2]);
         let (mut live, mut snapshots) = (BTreeSet::<String>::new(), Vec::new());
         for round in 0..12 {
-            // Runs of neighbouring names, long enough for pointers and for cached gaps.
+            // Use runs of adjacent names that are long enough to create skip pointers and cached gaps.
             let (first, count, deletes) = (it.world.pick(900), [3, 40, 400][it.world.pick(3)], it.world.chance(3));
             for key in (first..first + count).map(|n| format!("d{}/{n:04}", n / 600)) {
                 if !deletes {

@@ -1,8 +1,9 @@
 //! Skip pointers, which let a snapshot's listing jump over the keys that were written after the snapshot.
 //!
-//! In a bucket with snapshots, one key row in [`SAMPLE`] gets a pointer when it is written: the first later name whose
-//! row may be as old as the bucket's latest snapshot. New rows are always newer than every snapshot, so a pointer stays
-//! true, also for all earlier snapshots, and is never updated. A bucket without snapshots has no pointers.
+//! In a bucket with snapshots, one in [`SAMPLE_INTERVAL`] key rows gets a pointer when it is written. The pointer is
+//! the next name whose row may be as old as the bucket's latest snapshot. New rows are always newer than every existing
+//! snapshot, so a pointer remains valid for that snapshot and all earlier ones, and is never updated. A bucket without
+//! snapshots has no pointers.
 
 use std::ops::Bound;
 
@@ -15,9 +16,10 @@ use crate::core::Stop;
 use crate::tables::decode;
 use crate::tables::key::{self, KeyRow};
 
-/// One name in this many has a pointer. A listing reads about as many rows before it jumps.
+/// One in this many names has a pointer. A listing reads about this many rows before it can jump.
 const SAMPLE: u32 = 16;
-/// LIMIT: rows that a write reads to compute a pointer. The pointer then ends there, which costs a listing one jump.
+/// LIMIT: rows that a write reads to compute a pointer. At the limit, the pointer targets the last row read, which
+/// costs a listing one more jump.
 const ROWS_MAX: usize = 256;
 
 /// Returns the pointer for a row that is being written under `name`, or `None` if the name is not in the sample. An

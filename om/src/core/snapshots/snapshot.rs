@@ -1,9 +1,12 @@
-//! Snapshots of a bucket: moments that can be looked at, compared and given up.
+//! Creates, deletes, lists and compares snapshots, and resolves paths into them.
 //!
-//! `.snapshot/NAME/…` before a key names it as it was. What only a deleted snapshot showed is freed in the background: that is what left between it and the
-//! next one, which the journal lists; so the work follows the changes, not the bucket.
+//! A snapshot is identified by the sequence number of the command that created it. The path `.snapshot/NAME/KEY` refers
+//! to a key as of that snapshot. When a snapshot is deleted, a background task frees the rows that were visible only in
+//! that snapshot. These rows were removed between it and the next snapshot, and the change journal lists them, so the
+//! work is proportional to the number of changes and not to the bucket's size.
 //!
-//! A snapshot of a directory is such a moment too, of which only that directory is shown. It is called `DIR/NAME`, and seen at `DIR/.snapshot/NAME/…`.
+//! A directory's snapshot is also a sequence number, but exposes only that directory. It is named `DIR/NAME` and is
+//! read at `DIR/.snapshot/NAME/…`.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +33,7 @@ use crate::tables::past::{self, PastRow};
 use crate::tables::snapshot::{self, ChangeRow, DeletedSnapshotRow, Scope, SnapshotRow};
 use crate::tables::{decode, deleted, encode};
 
-/// What paths into snapshots begin with.
+/// The path component under which snapshots are read.
 pub(crate) const FOLDER: &[u8] = b".snapshot/";
 
 fn no_snapshot(address: &Address, name: &str) -> Stop {
@@ -38,16 +41,17 @@ fn no_snapshot(address: &Address, name: &str) -> Stop {
         .into()
 }
 
-/// Where a path leads that may be one into a snapshot.
+/// The result of resolving a path that may point into a snapshot.
 pub(crate) struct Resolved<'a> {
+    /// The snapshot that the path points into, or `None` for an ordinary path.
     pub moment: Moment,
-    /// What it was called in the bucket at that moment.
+    /// The entry's path in the bucket at that time.
     pub path: Cow<'a, [u8]>,
-    /// Bytes at the end that both paths have in common: all that is behind the snapshot's name.
+    /// Length in bytes of the suffix that both paths share, which is everything after the snapshot's name.
     pub rest_length: usize,
 }
 
-/// Takes a path apart that may lead into a snapshot.
+/// Resolves a path into a snapshot to its sequence number and original path. Any other path is returned unchanged.
 pub(crate) fn resolve<'a>(view: &NamespaceView<'_>, bucket: &BucketRow, path: &'a [u8]) -> Result<Resolved<'a>, Stop> {
     if bucket.last_snapshot != 0
         && let Some((directory, name, rest)) = split_snapshot(path)
@@ -55,12 +59,12 @@ pub(crate) fn resolve<'a>(view: &NamespaceView<'_>, bucket: &BucketRow, path: &'
         && let Some(Snapshottable { scope, .. }) = Snapshottable::find(view, bucket, directory)?
     {
         let missing =
-            || Error::new(ErrorCode::KeyNotFound, format!("`{}` is in no snapshot", String::from_utf8_lossy(path)));
+            || Error::new(ErrorCode::KeyNotFound, format!("no snapshot found for `{}`", String::from_utf8_lossy(path)));
         let name = std::str::from_utf8(name).map_err(|_| missing())?;
         let moment = scope.get(view, name)?.ok_or_else(missing)?.moment;
         let mut then = root_at(view, scope, moment)?;
         then.extend_from_slice(rest);
-        // The directory itself ends in a slash only where it was asked for with one.
+        // The snapshot's directory keeps its trailing slash only if the requested path had one.
         if rest.is_empty() && !path.ends_with(b"/") {
             then.pop();
         }
@@ -69,30 +73,30 @@ pub(crate) fn resolve<'a>(view: &NamespaceView<'_>, bucket: &BucketRow, path: &'
     Ok(Resolved { moment: None, path: Cow::Borrowed(path), rest_length: path.len() })
 }
 
-/// The path that a snapshot's directory had at a moment, with the slash at its end.
+/// Returns the path, with a trailing slash, that the directory of `scope` had at `sequence`.
 fn root_at(view: &dyn Read, scope: Scope, moment: u64) -> Result<Vec<u8>, Stop> {
     let path = directory_path(view, scope.bucket, scope.directory, moment)?;
-    // A read that does not hold the store still may meet the deletion of the snapshot.
-    path.ok_or_else(|| Error::new(ErrorCode::KeyNotFound, "the snapshot's directory is not there").into())
+    // A read without a consistent view of the store can race with the snapshot's deletion.
+    path.ok_or_else(|| Error::new(ErrorCode::KeyNotFound, "the snapshot's directory no longer exists").into())
 }
 
-/// Refuses a new key that is too long, or that a snapshot's path would hide.
+/// Rejects the name of a new key if it is too long or would be hidden by a snapshot path.
 pub(crate) fn check_name(bucket: &BucketRow, key: &[u8]) -> Result<(), Error> {
     if key.len() > KEY_LENGTH_MAX {
-        let text = format!("a new key of {} bytes; {KEY_LENGTH_MAX} are the most", key.len());
+        let text = format!("key name of {} bytes exceeds the maximum of {KEY_LENGTH_MAX} bytes", key.len());
         return Err(Error::new(ErrorCode::InvalidKeyName, text));
     }
     check_changeable(bucket, key)
 }
 
-/// Refuses a path into a snapshot.
+/// Rejects a path into a snapshot, because snapshots are read-only.
 pub(crate) fn check_changeable(bucket: &BucketRow, key: &[u8]) -> Result<(), Error> {
     let is_reserved = match bucket.layout() {
         Layout::FileSystemOptimized => split_snapshot(key).is_some(),
         Layout::ObjectStore => bucket.last_snapshot != 0 && matches!(split_snapshot(key), Some(([], ..))),
     };
     if is_reserved {
-        return Err(Error::new(ErrorCode::InvalidPath, "`.snapshot` is where snapshots are seen, which never change"));
+        return Err(Error::new(ErrorCode::InvalidPath, "`.snapshot` is reserved for snapshots, which are read-only"));
     }
     Ok(())
 }
@@ -106,30 +110,29 @@ fn describe(address: &Address, name: &str, row: &SnapshotRow) -> om::SnapshotInf
     }
 }
 
-/// Makes a snapshot: the bucket or directory as it is now.
+/// Creates a snapshot of the current state of a bucket or directory.
 pub(crate) fn create(tx: &mut Tx<'_>, address: &Address, by: &Caller, whole: &str) -> Result<Op, Stop> {
     let mut row = tx.bucket(address)?;
     let (of, name) = Snapshottable::of_name(tx.view, &row, whole)?;
     of.require_owner(by, &row, address)?;
     let (id, scope) = (BucketId(row.id), of.scope);
     if scope.get(tx.view, name)?.is_some() {
-        let text = format!("bucket `{address}` has a snapshot `{whole}` already");
+        let text = format!("bucket `{address}` already has a snapshot `{whole}`");
         return Err(Error::new(ErrorCode::SnapshotAlreadyExists, text).into());
     }
     let count = meta::get(tx.view, Fact::Snapshots)?;
     if count >= SNAPSHOT_COUNT_MAX {
-        let text = format!("there are {count} snapshots; {SNAPSHOT_COUNT_MAX} are the most");
+        let text = format!("cannot create a snapshot: {count} exist, and the maximum is {SNAPSHOT_COUNT_MAX}");
         return Err(Error::new(ErrorCode::TooManySnapshots, text).into());
     }
     if row.last_snapshot == 0
         && tx.view.scan_prefix(key::TABLE, &key::key(id, FOLDER), Bound::Unbounded)?.next().is_some()
     {
-        let text =
-            format!("bucket `{address}` has keys below `.snapshot/`, where snapshots are seen: rename them first");
+        let text = format!("bucket `{address}` has keys under the reserved prefix `.snapshot/`; rename them first");
         return Err(Error::new(ErrorCode::InvalidPath, text).into());
     }
     if scope.directory != DirectoryId::ROOT && trash::has(whole.as_bytes()) {
-        let text = "a snapshot in the trash would keep it from being emptied";
+        let text = "cannot create a snapshot in the trash, because it would prevent emptying the trash";
         return Err(Error::new(ErrorCode::NotSnapshottable, text).into());
     }
     of.count(tx, 1)?;
@@ -142,7 +145,7 @@ pub(crate) fn create(tx: &mut Tx<'_>, address: &Address, by: &Caller, whole: &st
     Ok(Op::Snapshot(describe(address, whole, &new)))
 }
 
-/// Gives a snapshot up. Its name is free at once.
+/// Deletes a snapshot and queues its rows to be reclaimed. The name can be reused immediately.
 pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address, by: &Caller, whole: &str) -> Result<Op, Stop> {
     let mut row = tx.bucket(address)?;
     let (of, name) = Snapshottable::of_name(tx.view, &row, whole)?;
@@ -164,7 +167,7 @@ pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address, by: &Caller, whole: &st
     Ok(empty())
 }
 
-/// Gives a snapshot another name.
+/// Renames a snapshot.
 pub(crate) fn rename(tx: &mut Tx<'_>, address: &Address, by: &Caller, whole: &str, to: &str) -> Result<Op, Stop> {
     let row = tx.bucket(address)?;
     let (of, name) = Snapshottable::of_name(tx.view, &row, whole)?;
@@ -175,7 +178,7 @@ pub(crate) fn rename(tx: &mut Tx<'_>, address: &Address, by: &Caller, whole: &st
         return Ok(Op::Snapshot(describe(address, whole, &found)));
     }
     if scope.get(tx.view, to)?.is_some() {
-        let text = format!("bucket `{address}` has a snapshot `{to}` already");
+        let text = format!("bucket `{address}` already has a snapshot `{to}`");
         return Err(Error::new(ErrorCode::SnapshotAlreadyExists, text).into());
     }
     tx.batch.delete(scope.table(), scope.key(name));
@@ -185,7 +188,8 @@ pub(crate) fn rename(tx: &mut Tx<'_>, address: &Address, by: &Caller, whole: &st
     Ok(Op::Snapshot(describe(address, &format!("{directory}{to}"), &found)))
 }
 
-/// Frees what only the first snapshot in the queue showed: looks at no more than `limit` entries of the journal.
+/// Frees the rows that were visible only in the first queued deleted snapshot. Processes at most `limit` journal
+/// entries.
 pub(crate) fn reclaim(tx: &mut Tx<'_>, limit: usize) -> Result<Op, Stop> {
     let first = tx.view.scan(snapshot::DELETED, Bound::Unbounded, Bound::Unbounded, Direction::Forward)?.next();
     let Some(first) = first else { return Ok(empty()) };
@@ -213,7 +217,8 @@ pub(crate) fn reclaim(tx: &mut Tx<'_>, limit: usize) -> Result<Op, Stop> {
         let mut is_kept = false;
         if change.past != 0 {
             let past_key = past::key(id, &change.name, change.past);
-            // The journal may name a row twice: as the key it was, and as the version that it became. The view shows none of this command's own deletes.
+            // The journal can list a row twice: once as the current key and once as a noncurrent version. The view does
+            // not include this command's own deletes, so they are tracked here.
             if !forgotten.contains(&past_key)
                 && let Some(value) = tx.view.get(past::TABLE, &past_key)?
             {
@@ -225,7 +230,7 @@ pub(crate) fn reclaim(tx: &mut Tx<'_>, limit: usize) -> Result<Op, Stop> {
                 }
             }
         }
-        // Only what a snapshot before it may be compared with is of use.
+        // A journal entry is needed only while its row is retained, or while an earlier snapshot can be diffed.
         if !is_kept && earlier == 0 {
             tx.batch.delete(snapshot::CHANGES, change_key.clone());
         }
@@ -241,14 +246,14 @@ pub(crate) fn reclaim(tx: &mut Tx<'_>, limit: usize) -> Result<Op, Stop> {
     Ok(empty())
 }
 
-/// A snapshot.
+/// Looks up a snapshot by name.
 pub(crate) fn info(view: &NamespaceView<'_>, address: &Address, whole: &str) -> Result<om::SnapshotInfo, Stop> {
     let (of, name) = Snapshottable::of_name(view, &find_bucket(view, address)?, whole)?;
     let row = of.scope.get(view, name)?.ok_or_else(|| no_snapshot(address, whole))?;
     Ok(describe(address, whole, &row))
 }
 
-/// A page of the snapshots of a bucket, or of the directory that the prefix names, by name.
+/// Returns one page of snapshots in name order. They belong to the bucket, or to the directory in the request's prefix.
 pub(crate) fn list(
     view: &NamespaceView<'_>,
     address: &Address,
@@ -262,7 +267,7 @@ pub(crate) fn list(
     Ok(om::SnapshotList { snapshots, truncated })
 }
 
-/// Snapshots whose names begin with `prefix` and come behind `after`, and whether there are more.
+/// Returns the snapshots whose names start with `prefix` and sort after `after`, and whether more follow.
 pub(crate) fn page(
     view: &dyn Read,
     scope: Scope,
@@ -283,23 +288,25 @@ pub(crate) fn page(
     Ok((rows, false))
 }
 
-/// What was under a name at one of two moments.
+/// An entry on one side of a snapshot diff.
 struct End {
     path: Bytes,
-    /// The directory that it was in.
+    /// The entry's parent directory.
     above: DirectoryId,
-    /// Of a directory its id, of a key the command that made its bytes.
+    /// Identifies the entry across renames: (0, generation) for a key, or (1, id) for a directory.
     identity: (u8, u64),
 }
 
-/// LIMIT: names that two snapshots are compared by, some 300 bytes each in memory.
+/// LIMIT: changed names in one diff. Each takes about 300 bytes of memory.
 const DIFF_NAMES_MAX: usize = if cfg!(test) { 2_000 } else { 1_000_000 };
 
-/// A page of what changed from one snapshot to a later one, or from it until now where `to` is empty: what was deleted, renamed, created, modified, each by path. The
-/// work follows the changes between the two.
+/// Returns one page of the differences between two snapshots, or between a snapshot and the current state if `to` is
+/// empty. Entries are ordered by kind (deleted, renamed, created, modified) and then by path. The work is proportional
+/// to the number of changes between the two.
 ///
-/// A key is renamed where the same bytes are under another name, and modified where other bytes came under its name. What is in a directory that was renamed or deleted
-/// is not told beside it. Paths are relative to the snapshots' directory: what was moved out of it is deleted, and what was moved in is created.
+/// A key is renamed if the same data has a different name, and modified if its name has different data or metadata. The
+/// contents of a renamed or deleted directory are not reported separately. Paths are relative to the snapshots'
+/// directory, so an entry that was moved out is reported as deleted, and one that was moved in as created.
 pub(crate) fn diff(
     view: &NamespaceView<'_>,
     address: &Address,
@@ -315,7 +322,7 @@ pub(crate) fn diff(
     let from = find(from)?;
     let to_moment = if request.to.is_empty() { u64::MAX - 1 } else { find(&request.to)? };
     if to_moment < from {
-        return Err(Error::invalid(format!("snapshot `{}` is later than `{}`", request.from, request.to)).into());
+        return Err(Error::invalid(format!("snapshot `{}` is newer than `{}`", request.from, request.to)).into());
     }
     let (begin, end) =
         (snapshot::change_key(id, from + 1, 0, 0), snapshot::change_key(id, to_moment, u64::MAX, u32::MAX));
@@ -326,7 +333,7 @@ pub(crate) fn diff(
             names.insert(change.name);
         }
         if names.len() > DIFF_NAMES_MAX {
-            let text = format!("more than {DIFF_NAMES_MAX} names changed: compare snapshots that lie closer together");
+            let text = format!("more than {DIFF_NAMES_MAX} names changed; compare snapshots that are closer in time");
             return Err(Error::new(ErrorCode::TooLarge, text).into());
         }
     }
@@ -361,7 +368,7 @@ pub(crate) fn diff(
         skip_to: None,
         ..row.clone()
     };
-    // Before, after, and whether a row that is the same says something else.
+    // For each name: the entry before, the entry after, and whether the row's contents differ.
     let mut changed: Vec<(Option<End>, Option<End>, bool)> = Vec::with_capacity(names.len());
     for name in &names {
         let (before, after) = (ends(name, from)?, ends(name, to_moment)?);
@@ -392,7 +399,7 @@ pub(crate) fn diff(
                     tell(om::DiffKind::Modified, &from.path, None);
                     continue;
                 }
-                // What went with its directory is told by that.
+                // An entry that was removed with its directory is covered by the directory's own entry.
                 None if path_within(from.above, to_moment)?.is_none() => {}
                 None => tell(om::DiffKind::Deleted, &from.path, None),
             },

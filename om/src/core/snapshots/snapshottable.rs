@@ -1,7 +1,8 @@
-//! Directories that may have snapshots. A bucket's own always may; others once the bucket's owner allows it.
+//! Snapshottable directories. A bucket's root is always snapshottable. Other directories are once the bucket's owner
+//! allows it.
 //!
-//! Their snapshots are found by the directory's id, so they follow a rename. They are counted in the usage of the directory and of all above it, so one row says
-//! whether a delete would take any along.
+//! A directory's snapshots are keyed by its id, so they follow a rename. They are counted in the usage rows of the
+//! directory and all its ancestors, so a single row shows whether a recursive delete would remove a snapshot.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -26,16 +27,16 @@ use crate::tables::key::{self, KeyRow};
 use crate::tables::snapshot::{ALLOWED, Scope};
 use crate::tables::usage::{self, UsageRow};
 
-/// See the module.
+/// A directory, or a bucket's root, that can have snapshots.
 pub(crate) struct Snapshottable {
     pub scope: Scope,
-    /// The directory as it is now.
+    /// The directory's current row.
     pub row: KeyRow,
     above: Vec<Arc<Directory>>,
 }
 
 impl Snapshottable {
-    /// The one at a path; an empty path is the bucket's own.
+    /// Returns the directory at `path` if it is snapshottable. An empty path is the bucket's root.
     pub fn find(view: &NamespaceView<'_>, bucket: &BucketRow, path: &[u8]) -> Result<Option<Self>, Stop> {
         let (row, above) = if path.is_empty() {
             (KeyRow { modified_ms: bucket.created_ms, ..KeyRow::default() }, Vec::new())
@@ -49,7 +50,7 @@ impl Snapshottable {
         Ok(scope.is_allowed(view)?.then_some(Self { scope, row, above }))
     }
 
-    /// The one whose `.snapshot` a path names.
+    /// Returns the snapshottable directory `DIR` if `path` is `DIR/.snapshot`.
     pub fn of_folder(view: &NamespaceView<'_>, bucket: &BucketRow, path: &[u8]) -> Result<Option<Self>, Stop> {
         match (bucket.layout(), split_snapshot(path)) {
             (Layout::FileSystemOptimized, Some((directory, [], []))) => Self::find(view, bucket, directory),
@@ -57,14 +58,15 @@ impl Snapshottable {
         }
     }
 
-    /// The one of a snapshot that is called `DIR/NAME` or `NAME`, and that `NAME`.
+    /// Splits a snapshot name of the form `DIR/NAME` or `NAME` into its snapshottable directory and `NAME`.
     pub fn of_name<'a>(view: &NamespaceView<'_>, bucket: &BucketRow, whole: &'a str) -> Result<(Self, &'a str), Stop> {
         let (path, name) = whole.split_at(whole.rfind('/').map_or(0, |slash| slash + 1));
         let refusal = || Error::new(ErrorCode::NotSnapshottable, format!("`{path}` is not a snapshottable directory"));
         Ok((Self::find(view, bucket, path.as_bytes())?.ok_or_else(refusal)?, name))
     }
 
-    /// Lets those pass who may make, rename and delete its snapshots: its owner, the bucket's, and admins.
+    /// Checks that the caller may create, rename and delete this directory's snapshots. The directory's owner, the
+    /// bucket's owner and admins may.
     pub fn require_owner(&self, by: &Caller, bucket: &BucketRow, address: &Address) -> Result<(), Error> {
         if !by.user.is_empty() && by.user == self.row.owner {
             return Ok(());
@@ -72,7 +74,7 @@ impl Snapshottable {
         by.require_owner(&bucket.owner, format_args!("bucket `{address}`"))
     }
 
-    /// Counts a snapshot more or less.
+    /// Adds `delta` to the snapshot counts of this directory and its ancestors.
     pub fn count(&self, tx: &mut Tx<'_>, more: i64) -> Result<(), Stop> {
         let Scope { bucket, directory } = self.scope;
         if directory == DirectoryId::ROOT {
@@ -83,26 +85,27 @@ impl Snapshottable {
         tx.count(bucket, &self.above, change)
     }
 
-    /// The directory for the wire, under a name.
+    /// Converts the directory to its wire form, with the given name.
     pub fn describe(&self, name: Bytes, bucket: &BucketRow) -> om::KeyInfo {
         om::KeyInfo { is_directory: true, ..key_info(name, &self.row, bucket, false) }
     }
 }
 
 impl Tx<'_> {
-    /// Lets a directory have snapshots, or no longer.
+    /// Allows or disallows snapshots of a directory.
     pub fn set_snapshottable(&mut self, scope: Scope, path: &KeyName, is_allowed: bool) -> Result<(), Stop> {
         if !is_allowed {
             if scope.count(self.view)? != 0 {
-                let text = format!("directory `{path}` has snapshots: delete them first");
+                let text = format!("directory `{path}` has snapshots; delete them first");
                 return Err(Error::new(ErrorCode::ContainsSnapshot, text).into());
             }
             return self.forget_snapshottable(scope.bucket, scope.directory);
         }
-        // One from before the name was reserved would be hidden.
+        // An entry `.snapshot` that was created before the name was reserved would become hidden.
         for is_directory in [true, false] {
             if key::get(self.view, scope.bucket, &child(scope.directory, b".snapshot", is_directory))?.is_some() {
-                let text = format!("directory `{path}` has an entry `.snapshot`: rename that first");
+                let text =
+                    format!("directory `{path}` has an entry with the reserved name `.snapshot`; rename it first");
                 return Err(Error::new(ErrorCode::InvalidPath, text).into());
             }
         }
@@ -110,7 +113,7 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// A directory without snapshots may have none from now on.
+    /// Makes a directory no longer snapshottable. The directory must have no snapshots.
     pub fn forget_snapshottable(&mut self, bucket: BucketId, directory: DirectoryId) -> Result<(), Stop> {
         let scope = Scope { bucket, directory };
         if scope.is_allowed(self.view)? {
@@ -119,17 +122,17 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Refuses to delete a directory that has snapshots, or holds one that has.
+    /// Rejects the deletion of a directory if the directory or one of its descendants has snapshots.
     pub fn require_no_snapshots(&mut self, bucket: BucketId, row: &KeyRow) -> Result<(), Stop> {
         if row.directory != 0 && self.usage(bucket, DirectoryId(row.directory))?.snapshots != 0 {
-            let text = "the directory, or one below it, has snapshots: delete them first";
+            let text = "the directory or one of its subdirectories has snapshots; delete them first";
             return Err(Error::new(ErrorCode::ContainsSnapshot, text).into());
         }
         Ok(())
     }
 }
 
-/// A page of a bucket's snapshottable directories, from the id `start` on.
+/// Returns one page of a bucket's snapshottable directories, starting at the directory id `start`.
 pub(crate) fn list(
     view: &NamespaceView<'_>,
     address: &Address,
@@ -149,7 +152,7 @@ pub(crate) fn list(
         directories.push(directory);
     }
     for directory in directories {
-        // Nothing leads to one that waits to be freed.
+        // A deleted directory that is waiting to be reclaimed has no path.
         if let Some(path) = directory_path(view, id, directory, u64::MAX)?
             && let Some(found) = Snapshottable::find(view, &bucket, &path)?
         {

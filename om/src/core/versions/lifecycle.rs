@@ -1,7 +1,10 @@
-//! What goes by itself: keys that expire, earlier versions, delete markers that nothing is left behind.
+//! Applies S3 lifecycle rules, which expire current versions, noncurrent versions and delete markers that no longer
+//! hide a version.
 //!
-//! A *pass* looks at every version of a bucket once a day, since all falls due at midnight UTC, and after each change of the rules. How far it is stands in a row, so that the
-//! next leader goes on from there. What is due is decided here alone, when the command is executed: the loop in the background looks ahead only so as to pass by what is not.
+//! A *pass* scans every version in a bucket. It runs once a day, because all expirations take effect at midnight UTC,
+//! and after each change of the rules. Its position is stored in a row, so that a new leader can resume it. Only the
+//! command decides what has expired, when it executes. The background task scans ahead only to skip versions that have
+//! not expired.
 
 use std::ops::Bound;
 
@@ -23,40 +26,41 @@ use crate::tables::lifecycle::{self, PassRow};
 use crate::tables::version::{self, VersionId};
 use crate::tables::{decode, encode, past, setting};
 
-/// More newer versions than any rule keeps.
+/// LIMIT: newer versions of a key that are counted. No rule can retain this many.
 const NEWER_MAX: usize = 1_000;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
-/// LIMIT: versions that a command looks at, and those of them that it ends.
+/// LIMIT: versions that one command scans, and versions that it expires.
 const COMMAND: Limits = match cfg!(test) {
-    // So that passes of a few keys take several.
+    // Small limits make a pass over a few keys take several commands.
     true => Limits { looked_at: 5, due: 2 },
     false => Limits { looked_at: 512, due: 128 },
 };
 
-/// How much is done at once.
+/// The maximum numbers of versions that one call of [`scan_versions`] scans and returns as due.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     pub looked_at: usize,
     pub due: usize,
 }
 
-/// The rules of a bucket's life cycle; none where nothing is set.
+/// Returns a bucket's enabled lifecycle rules.
 pub(crate) fn rules(view: &dyn Read, bucket: BucketId) -> Result<Vec<Rule>, Stop> {
     let document = setting::get(view, bucket, SettingKind::Lifecycle)?;
     let rules = document.map(|document| decode::<Lifecycle>(setting::TABLE, document)).transpose()?;
     Ok(rules.unwrap_or_default().rules.into_iter().filter(|rule| !rule.disabled).collect())
 }
 
-/// A bucket whose rules are to be carried out, and from where on.
+/// A bucket that needs a pass, and the position from which the pass continues.
 #[derive(Clone, Debug)]
 pub(crate) struct Work {
-    /// Its key in `bucket`.
+    /// The bucket's row key in the table `bucket`.
     pub name: Bytes,
     pub bucket: BucketId,
     pub pass: PassRow,
 }
 
-/// The first bucket behind a name that has not been looked at as a whole since midnight, and since its settings changed.
+/// Returns the first bucket after the row key `after` that has lifecycle rules and has not completed a pass since
+/// midnight UTC and since its settings last changed.
 pub(crate) fn next(view: &dyn Read, after: &[u8], now_ms: u64) -> Result<Option<Work>, Stop> {
     for entry in view.scan(bucket::TABLE, Bound::Excluded(after), Bound::Unbounded, Direction::Forward)? {
         let (name, value) = entry?;
@@ -69,7 +73,7 @@ pub(crate) fn next(view: &dyn Read, after: &[u8], now_ms: u64) -> Result<Option<
         let fresh = PassRow { day: now_ms / DAY_MS, settings: row.settings, ..PassRow::default() };
         let is_current = (pass.day, pass.settings) == (fresh.day, fresh.settings);
         match pass {
-            // One that takes longer than a day comes to its end too.
+            // Finish an incomplete pass first, so that a pass that takes more than a day still reaches the end.
             pass if pass.day != 0 && !pass.done => return Ok(Some(Work { name, bucket: id, pass })),
             _ if is_current => {}
             _ => return Ok(Some(Work { name, bucket: id, pass: fresh })),
@@ -78,18 +82,18 @@ pub(crate) fn next(view: &dyn Read, after: &[u8], now_ms: u64) -> Result<Option<
     Ok(None)
 }
 
-/// What a look at some versions found.
+/// The result of [`scan_versions`].
 #[derive(Debug)]
 pub(crate) struct Found {
-    /// Keys and versions whose time is over.
+    /// The keys and versions that are due to expire.
     pub due: Vec<Named>,
-    /// The place behind all that was looked at.
+    /// The position after the last version that was scanned.
     pub pass: PassRow,
-    /// The next one is due too.
+    /// Whether the scan stopped at a further version that is due.
     pub is_next_due: bool,
 }
 
-/// Looks at what is behind the place where a pass is.
+/// Scans the versions after the position `pass` and collects the ones that are due to expire.
 pub(crate) fn look(
     view: &NamespaceView<'_>,
     bucket: &BucketRow,
@@ -100,7 +104,7 @@ pub(crate) fn look(
     let id = BucketId(bucket.id);
     let rules = rules(view, id)?;
     let (mut at, mut due, mut is_next_due) = (pass.clone(), Vec::<Named>::new(), false);
-    // Earlier versions of the name that are newer than the next one.
+    // Number of noncurrent versions of the key that are newer than the next version to scan.
     let mut newer = count_newer(view, bucket, pass)?;
     let mut blocks = 0;
     let mut versions = go_on(view, bucket, pass)?;
@@ -125,7 +129,7 @@ pub(crate) fn look(
         let expires = |rule: &Rule| match (latest, is_marker) {
             (true, false) => rule.expiry_ms(row.modified_ms),
             (true, true) => rule.marker_expiry_ms(row.modified_ms),
-            // The version before this one in the listing came after it.
+            // A version became noncurrent when its successor was written, which is the previous version in the scan.
             (false, _) => rule.noncurrent_expiry_ms(at.modified_ms, newer),
         };
         let covering = rules.iter().filter(|rule| rule.covers(&name, row.own_length(), |tag| tag_of(&row, tag)));
@@ -135,7 +139,8 @@ pub(crate) fn look(
             && !(latest && is_marker && has_earlier(view, id, &name, row.generation)?);
         if is_due {
             let named = (KeyName::new(name.clone())?, (!latest || is_marker).then(|| VersionId::of(&row)));
-            // A key and its earlier versions are the work of two commands, the second of which sees what the first did.
+            // A key and its noncurrent versions are expired by separate commands, so that the second sees the changes
+            // of the first.
             let follows_its_key = due.last().is_some_and(|(key, version)| *key == named.0 && version.is_none());
             is_next_due = due.len() == limits.due || follows_its_key || blocks > FREED_MAX;
             if is_next_due {
@@ -144,7 +149,7 @@ pub(crate) fn look(
             blocks += row.slices.len();
             due.push(named);
         }
-        // A key that expires is an earlier version then.
+        // An expired current version becomes noncurrent if the bucket retains it.
         let stays = bucket.versioning() == Versioning::Enabled || row.versioned;
         let is_earlier = if latest { is_due && !is_marker && stays } else { !is_due };
         newer += u32::from(is_earlier);
@@ -153,7 +158,8 @@ pub(crate) fn look(
     Ok(Found { due, pass: at, is_next_due })
 }
 
-/// How many earlier versions there are of the key where a pass is, down to the last one that it looked at. Some may have been deleted since then.
+/// Counts the noncurrent versions of the key at the pass's position, from the newest to the last one scanned. They are
+/// counted again because some may have been deleted since.
 fn count_newer(view: &NamespaceView<'_>, bucket: &BucketRow, pass: &PassRow) -> Result<u32, Stop> {
     let (id, name) = (BucketId(bucket.id), &pass.name);
     if name.is_empty() || bucket.versioning() == Versioning::Off {
@@ -167,10 +173,11 @@ fn count_newer(view: &NamespaceView<'_>, bucket: &BucketRow, pass: &PassRow) -> 
         }
         count += 1;
     }
-    // Without a key a delete marker is the latest.
+    // If the key has no current row, its newest row in `version` is the latest delete marker, which does not count.
     Ok(count.saturating_sub(u32::from(key::get(view, id, name)?.is_none())))
 }
 
+/// Returns an iterator over the versions after the position `pass`.
 fn go_on<'a>(view: &'a NamespaceView<'a>, bucket: &BucketRow, pass: &PassRow) -> Result<Versions<'a>, Stop> {
     let (id, name) = (BucketId(bucket.id), &pass.name);
     if name.is_empty() {
@@ -183,7 +190,8 @@ fn go_on<'a>(view: &'a NamespaceView<'a>, bucket: &BucketRow, pass: &PassRow) ->
         Some(row) => Some(row.generation),
         None => version::latest(view, id, name)?.map(|latest| latest.into_row().generation),
     };
-    // Where all that was looked at is gone, what comes behind it is the latest now, and judged as such.
+    // If all scanned versions of the key have been deleted, the next version is now the latest and must be evaluated as
+    // such.
     match latest.is_some_and(|latest| latest < pass.generation) {
         true => Versions::from(view, bucket, b"", Bound::Included(name)),
         false => Versions::behind(view, bucket, b"", name, pass.generation),
@@ -195,14 +203,14 @@ fn tag_of<'r>(row: &'r KeyRow, name: &str) -> Option<&'r str> {
     tags.iter().find(|tag| tag.name == name).map(|tag| &*tag.value)
 }
 
-/// Whether a delete marker hides anything.
+/// Returns whether the key has a version older than the delete marker with generation `marker`.
 fn has_earlier(view: &dyn Read, bucket: BucketId, name: &[u8], marker: u64) -> Result<bool, Stop> {
     let from = past::key(bucket, name, marker);
     let earlier = view.scan_prefix(version::TABLE, &past::prefix(bucket, name), Bound::Excluded(&from))?.next();
     Ok(earlier.transpose()?.is_some())
 }
 
-/// Ends what is due, and takes down how far the pass is.
+/// Expires the versions that are due after the position `pass`, and stores the new position.
 pub(crate) fn expire(tx: &mut Tx<'_>, id: BucketId, pass: &PassRow) -> Result<Op, Stop> {
     let Some(name) = tx.view.get(bucket::NAMES, &bucket::name_key(id))? else { return Ok(empty()) };
     let (volume, name) = bucket::split(&name)?;
@@ -210,7 +218,7 @@ pub(crate) fn expire(tx: &mut Tx<'_>, id: BucketId, pass: &PassRow) -> Result<Op
     let row = tx.bucket(&address)?;
     let Found { due, pass, .. } = look(tx.view, &row, pass, tx.expiry_ms, COMMAND)?;
     tx.is_expiry = true;
-    // Each has an outcome of its own: what is locked stays.
+    // Each delete succeeds or fails on its own, so locked versions remain.
     keys::delete_many(tx, &address, due.into_iter().map(Ok).collect(), false)?;
     tx.batch.put(lifecycle::TABLE, lifecycle::key(id).to_vec(), encode(&pass));
     Ok(empty())

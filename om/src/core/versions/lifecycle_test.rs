@@ -1,4 +1,5 @@
-//! Days go by over random histories, and a plain model says what must be left of them. Each command begins with what stands in the rows, as after a change of the leader.
+//! Simulates days of random writes and compares the remaining versions with a simple model. Each command starts from
+//! the stored position, as it would after a leader change.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +26,7 @@ struct Version {
     tag: bool,
 }
 
-/// Versions by key, the latest first.
+/// Each key's versions, newest first.
 type Model = BTreeMap<Vec<u8>, Vec<Version>>;
 
 fn rules() -> Vec<Rule> {
@@ -41,7 +42,7 @@ fn rules() -> Vec<Rule> {
     ]
 }
 
-/// Midnight, so many days after a moment.
+/// Returns the first midnight that is at least `days` days after `time_ms`.
 fn midnight(moment_ms: u64, days: u32) -> u64 {
     let mut midnight = 0;
     while midnight < moment_ms + u64::from(days) * DAY_MS {
@@ -91,7 +92,7 @@ impl Test {
         self.world.run(put).unwrap();
     }
 
-    /// A version becomes the latest.
+    /// Adds a new latest version to the model.
     fn succeed(&mut self, key: &[u8], version: Version) {
         let versions = self.model.entry(key.to_vec()).or_default();
         match self.versioning {
@@ -112,7 +113,7 @@ impl Test {
     fn write(&mut self) {
         let key = KEYS[self.world.pick(KEYS.len())];
         let (length, tag) = (self.world.pick(5), self.world.chance(3));
-        // Rules ask how long the object is, not what encryption adds.
+        // Rules apply to the object's length without the encryption overhead.
         let overhead = if self.world.chance(3) { 10 } else { 0 };
         let mut commit = put(self.at.clone(), key, "alice", vec![7; length + overhead]);
         let tags = if tag { vec![Pair { name: "t".into(), value: "1".into() }] } else { Vec::new() };
@@ -136,7 +137,7 @@ impl Test {
         if self.versioning == Versioning::Off {
             return;
         }
-        // One of its versions, by the id that the listing tells.
+        // Delete a random version by the id that the listing returns.
         let picked = self.world.pick(versions.len());
         let id = self.list().into_iter().filter(|(found, ..)| found == key).nth(picked).unwrap().2;
         let delete = DeleteKey {
@@ -161,7 +162,7 @@ impl Test {
                 is_marker: info.delete_marker,
                 is_null: matches!(&*info.version, "" | "null"),
                 length: info.length,
-                // Listings do not tell.
+                // Listings do not include tags.
                 tag: false,
             };
             (info.key.to_vec(), version, info.version)
@@ -169,7 +170,7 @@ impl Test {
         page.versions.into_iter().map(told).collect()
     }
 
-    /// What the rules say, one key after the other.
+    /// Applies the rules to the model, key by key.
     fn expire_in_model(&mut self) {
         let now_ms = self.world.now_ms;
         for key in KEYS {
@@ -222,7 +223,7 @@ impl Test {
             let Some(work) = lifecycle::next(&self.world.store, b"", self.world.now_ms).unwrap() else { return };
             self.world.run(Command::Expire { bucket: work.bucket, pass: work.pass }).unwrap();
         }
-        panic!("a pass comes to its end");
+        panic!("the lifecycle pass did not finish");
     }
 
     fn check(&mut self, when: &str) {
@@ -255,7 +256,7 @@ fn newer_versions_that_go_while_a_pass_goes_on_protect_nothing() {
     let work = lifecycle::next(&test.world.store, b"", test.world.now_ms).unwrap().unwrap();
     test.world.run(Command::Expire { bucket: work.bucket, pass: work.pass }).unwrap();
     let left = test.list();
-    assert!(left.len() > 4, "the pass goes on: {left:?}");
+    assert!(left.len() > 4, "the pass must still be in progress: {left:?}");
     let latest = DeleteKey {
         address: test.at.clone(),
         key: name(b"b"),
@@ -266,7 +267,7 @@ fn newer_versions_that_go_while_a_pass_goes_on_protect_nothing() {
     };
     test.world.run(Command::DeleteKey(latest)).unwrap();
     test.expire();
-    assert_eq!(test.list().len(), 3, "the latest, and two before it");
+    assert_eq!(test.list().len(), 3, "the current version and two noncurrent versions remain");
 }
 
 #[test]
@@ -294,5 +295,5 @@ fn what_is_left_after_each_day_is_what_the_rules_say() {
         }
         ended += test.ended;
     }
-    assert!(ended > 200, "{ended} is few");
+    assert!(ended > 200, "only {ended} versions expired");
 }

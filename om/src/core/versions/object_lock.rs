@@ -1,7 +1,7 @@
-//! Object lock: versions that nobody deletes before their time (S3 User Guide, "Locking objects with Object Lock").
+//! S3 object lock, which protects versions from deletion (S3 User Guide, "Locking objects with Object Lock").
 //!
-//! A bucket that has it keeps versions for good. So a version's bytes leave by one way only, [`Tx::delete_versions`], and there it is judged, whoever asks: a client of S3, the
-//! command line, or the rules of a life cycle.
+//! A bucket with object lock always has versioning enabled. [`Tx::delete_versions`] is therefore the only way to delete
+//! a version's data, and it checks the lock for every caller: S3 clients, the command line and lifecycle rules.
 
 use ozone_common::time::Utc;
 use ozone_common::{Error, ErrorCode};
@@ -12,23 +12,23 @@ use crate::tables::bucket::{BucketLockRow, BucketRow, Versioning};
 use crate::tables::key::{KeyRow, LockRow, MetaRow};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
-/// Its time can only be made longer.
+/// The retention mode in which the retention period can only be extended.
 const COMPLIANCE: u32 = 2;
 
-/// Judges whether a bucket can have it.
+/// Checks that a bucket with object lock has versioning enabled.
 pub(crate) fn check_bucket(bucket: &BucketRow) -> Result<(), Error> {
     if bucket.lock.is_none() || bucket.versioning() == Versioning::Enabled {
         return Ok(());
     }
-    let text = "a bucket with object lock keeps versions: enable versioning first, and never suspend it";
+    let text = "object lock requires versioning: enable versioning first, and do not suspend it";
     Err(Error::new(ErrorCode::InvalidBucketState, text))
 }
 
 fn not_enabled() -> Error {
-    Error::new(ErrorCode::LockNotEnabled, "the bucket has no object lock")
+    Error::new(ErrorCode::LockNotEnabled, "object lock is not enabled for the bucket")
 }
 
-/// Judges the lock that comes with a key or upload to be made.
+/// Validates the lock in the metadata of a new key or upload.
 pub(crate) fn check_new(bucket: &BucketRow, meta: Option<&MetaRow>, now_ms: u64) -> Result<(), Error> {
     match meta.and_then(|meta| meta.lock.as_ref()) {
         None => Ok(()),
@@ -39,12 +39,12 @@ pub(crate) fn check_new(bucket: &BucketRow, meta: Option<&MetaRow>, now_ms: u64)
 
 fn check_time(lock: &LockRow, now_ms: u64) -> Result<(), Error> {
     match lock.mode != 0 && lock.until_ms <= now_ms {
-        true => Err(Error::invalid("the time until which an object is retained must be in the future")),
+        true => Err(Error::invalid("the retain-until date must be in the future")),
         false => Ok(()),
     }
 }
 
-/// What a new key has besides its bytes: retained for as long as its bucket says, where nothing else is said.
+/// Adds the bucket's default retention to a new key's metadata, unless the key specifies its own.
 pub(super) fn with_default(bucket: &BucketRow, meta: Option<MetaRow>, now_ms: u64) -> Option<MetaRow> {
     let Some(default) = bucket.lock.as_ref().filter(|default| default.mode != 0) else { return meta };
     let meta = meta.unwrap_or_default();
@@ -56,20 +56,22 @@ pub(super) fn with_default(bucket: &BucketRow, meta: Option<MetaRow>, now_ms: u6
     Some(MetaRow { lock: Some(lock), ..meta })
 }
 
+/// Returns the end of a default retention period that starts at `now_ms`.
 fn until(default: &BucketLockRow, now_ms: u64) -> u64 {
     let at = Utc::from_ms(now_ms);
     let at = Utc { year: at.year + u64::from(default.years), ..at };
-    // The 29th of February is followed by the first of March.
+    // In a year without February 29, the period ends on March 1.
     let years_on = at.to_ms().or_else(|| Utc { month: 3, day: 1, ..at }.to_ms()).unwrap_or(u64::MAX);
     years_on.saturating_add(u64::from(default.days) * DAY_MS)
 }
 
-/// Whether a retention binds. `bypass`: it does not, unless it is of mode COMPLIANCE or of one that this build does not know.
+/// Returns whether a retention period is in effect. `bypass` overrides it, unless the mode is COMPLIANCE or is unknown
+/// to this build.
 fn is_retained(lock: &LockRow, now_ms: u64, bypass: bool) -> bool {
     lock.until_ms > now_ms && !(bypass && lock.mode < COMPLIANCE)
 }
 
-/// Judges whether a version may be deleted.
+/// Checks that neither a legal hold nor a retention period prevents deleting a version.
 pub(super) fn check_delete(tx: &Tx<'_>, row: &KeyRow, bypass: bool) -> Result<(), Error> {
     let Some(lock) = row.meta.as_ref().and_then(|meta| meta.lock.as_ref()) else { return Ok(()) };
     let text = match (lock.held == Some(true), is_retained(lock, tx.expiry_ms, bypass)) {
@@ -87,13 +89,13 @@ pub(super) fn check_delete(tx: &Tx<'_>, row: &KeyRow, bypass: bool) -> Result<()
 }
 
 impl Tx<'_> {
-    /// Whether who asks to pass by retentions may do so.
+    /// Returns whether the caller requested to bypass governance retention and is allowed to.
     pub fn may_bypass(&self, bucket: &BucketRow, asked: bool) -> bool {
         asked && self.by.require_owner(&bucket.owner, "retentions").is_ok()
     }
 }
 
-/// What becomes of a version's lock.
+/// Validates a change to a version's retention or legal hold, and returns the new lock.
 pub(crate) fn change(
     tx: &Tx<'_>,
     bucket: &BucketRow,
@@ -108,8 +110,10 @@ pub(crate) fn change(
         check_time(&LockRow { mode, until_ms, held: None }, now_ms)?;
         let is_stronger = mode == lock.mode && until_ms >= lock.until_ms;
         if !is_stronger && is_retained(&lock, tx.expiry_ms, tx.may_bypass(bucket, change.bypass)) {
-            let text =
-                format!("the version is retained until {}: that can be made longer", Utc::from_ms(lock.until_ms));
+            let text = format!(
+                "the version is retained until {}; retention can only be extended",
+                Utc::from_ms(lock.until_ms)
+            );
             return Err(Error::new(ErrorCode::ObjectLocked, text));
         }
         (lock.mode, lock.until_ms) = (mode, until_ms);
@@ -136,7 +140,7 @@ mod tests {
     }
 
     impl Test {
-        /// A bucket of alice with object lock.
+        /// Creates a bucket with object lock, owned by alice.
         fn new(lock: BucketLockRow) -> Self {
             let mut world = World::new(1);
             let at = address(&("s3v".into(), "locked".into()));
@@ -171,7 +175,7 @@ mod tests {
     fn a_retention_binds_until_its_time_is_over() {
         let (now, locked) = (World::new(1).now_ms, Err(ErrorCode::ObjectLocked));
         let (early, late) = (now + 1000, now + 2000);
-        // What it is, what it is to be, and whether that goes without and with a bypass.
+        // Each case has the current retention, the requested retention, and the outcomes without and with bypass.
         for (is, to_be, without, with) in [
             ((GOVERNANCE, early), (GOVERNANCE, late), Ok(()), Ok(())),
             ((GOVERNANCE, late), (GOVERNANCE, early), locked, Ok(())),
@@ -196,7 +200,7 @@ mod tests {
                 let (mut test, version) = made();
                 assert_eq!(test.set(Some(to_be), None, bypass), expected, "{is:?} {to_be:?} {bypass}");
                 test.world.now_ms = late;
-                assert_eq!(test.delete(version, false), Ok(()), "its time is over");
+                assert_eq!(test.delete(version, false), Ok(()), "the retention has expired");
             }
         }
         let mut test = Test::new(BucketLockRow::default());
@@ -236,7 +240,7 @@ mod tests {
         let mut test = Test::new(BucketLockRow { mode: COMPLIANCE, days: 0, years: 1 });
         let retained = test.make(None).unwrap();
         let year_on = test.world.now_ms + 365 * DAY_MS;
-        // A delete marker hides it, and goes again.
+        // A plain delete only adds a delete marker.
         test.world.run(delete(test.at.clone(), b"k")).unwrap();
         let by = Caller { user: "alice".into(), ..Caller::default() };
         let rules = vec![Rule { expire_days: 1, noncurrent_days: 1, ..Rule::default() }];
@@ -265,7 +269,7 @@ mod tests {
 
         test.world.now_ms = year_on + 2 * DAY_MS;
         pass(&mut test);
-        assert_eq!(test.delete(retained, false), Ok(()), "the life cycle has ended it already, or it may be ended now");
+        assert_eq!(test.delete(retained, false), Ok(()), "the version is already expired or can now be deleted");
         assert_eq!(invariants::check(&test.world.store).unwrap(), Vec::<String>::new());
     }
 
@@ -288,7 +292,7 @@ mod tests {
 
         let lock = Some(BucketLockRow { mode: COMPLIANCE, days: 1, years: 0 });
         let mut stored = BucketRow { lock, ..BucketRow::default() }.encode_to_vec();
-        // The number of days never ends.
+        // Make the varint of the number of days unterminated.
         *stored.last_mut().unwrap() = 0xff;
         let read = crate::tables::decode::<BucketRow>(crate::tables::bucket::TABLE, stored.into());
         assert!(matches!(read, Err(ozone_kvstore::Error::Corrupt { .. })));

@@ -1,7 +1,9 @@
-//! S3's versions: what a key was before stays until it is deleted by its version id (S3 User Guide, "Using versioning in S3 buckets").
+//! S3 versioning, which retains a key's previous versions until they are deleted by version id (S3 User Guide, "Using
+//! versioning in S3 buckets").
 //!
-//! The latest version is the key's row, or a delete marker where there is no key; every other one, and every marker, is a row of `version`. So reads and listings of keys
-//! cost what they cost without versions. A version that is `null` is found by the row that came after it, so replacing it reads no other.
+//! The latest version is the key's row in `key`, or a delete marker if there is no such row. Noncurrent versions and
+//! all delete markers are rows in `version`, so versioning does not slow down reads and listings of keys. Each row
+//! records the generation of the key's `null` version, so replacing that version needs no scan.
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;
@@ -29,7 +31,7 @@ use crate::tables::usage::UsageRow;
 use crate::tables::version::{self, VersionId, VersionRow};
 use crate::tables::{decode, encode, open, past};
 
-/// A row's version id as the wire has it: none where the bucket never kept versions.
+/// Returns a row's version id in wire form, or an empty string if the bucket never had versioning.
 pub(crate) fn id_text(bucket: &BucketRow, row: &KeyRow) -> String {
     match bucket.versioning() {
         Versioning::Off => String::new(),
@@ -37,12 +39,13 @@ pub(crate) fn id_text(bucket: &BucketRow, row: &KeyRow) -> String {
     }
 }
 
-/// Generation of the version `null`, by the latest version; 0 = there is none. It may have been deleted since.
+/// Returns the generation of a key's `null` version as recorded in its latest version, or 0 if there is none. That
+/// version may have been deleted since.
 fn null_of(latest: Option<&KeyRow>) -> u64 {
     latest.map_or(0, |row| if row.versioned { row.null_version } else { row.generation })
 }
 
-/// A version of a key. A delete marker is one too.
+/// Looks up a version of a key, which may be a delete marker.
 pub(crate) fn find(
     view: &NamespaceView<'_>,
     bucket: &BucketRow,
@@ -64,7 +67,8 @@ pub(crate) fn find(
 }
 
 impl Tx<'_> {
-    /// Puts a key in the place of the one that is there, whose rights it keeps. To S3 it belongs to whoever writes it; to others the owner stays, too.
+    /// Stores `row` as the key's latest version. An overwrite keeps the existing ACL. Over S3 the writer becomes the
+    /// owner; for other clients the existing owner is kept too.
     pub fn put_key(
         &mut self,
         bucket: &BucketRow,
@@ -88,7 +92,8 @@ impl Tx<'_> {
         })
     }
 
-    /// Removes a key. Where the bucket keeps versions, all that changes is that a delete marker is the latest one; also where no key was.
+    /// Deletes a key. In a versioned bucket, this adds a delete marker as the latest version, even if the key does not
+    /// exist.
     pub fn delete_key(
         &mut self,
         bucket: &BucketRow,
@@ -116,7 +121,8 @@ impl Tx<'_> {
         Ok(om::KeyDeleted { version, delete_marker: true })
     }
 
-    /// Makes room for `row` as the latest version: the key that is there becomes an earlier one, or goes.
+    /// Prepares for `row` to become the latest version: the existing key becomes noncurrent or is removed. Returns
+    /// `row` with its version fields set.
     fn succeed(
         &mut self,
         bucket: &BucketRow,
@@ -160,7 +166,7 @@ impl Tx<'_> {
         Ok(row)
     }
 
-    /// An earlier version, or a delete marker, is deleted for good.
+    /// Permanently deletes a noncurrent version or a delete marker.
     fn drop_version(&mut self, bucket: BucketId, name: &[u8], version: VersionRow) -> Result<(), Stop> {
         let (removed, is_marker, row) = (version.removed, version.is_marker(), version.into_row());
         self.batch.delete(version::TABLE, past::key(bucket, name, row.generation));
@@ -171,7 +177,8 @@ impl Tx<'_> {
         self.retire(bucket, name, &row, Leaving { removed, not_before_ms: 0 })
     }
 
-    /// Deletes versions of a key for good, but for those that are locked. Where the latest is among them, the latest of the others takes its place.
+    /// Permanently deletes versions of a key, except locked ones, and returns a result for each. If the latest version
+    /// is deleted, the newest remaining version replaces it.
     pub fn delete_versions(
         &mut self,
         bucket: &BucketRow,
@@ -230,7 +237,7 @@ impl Tx<'_> {
                 let row = next.into_row();
                 self.batch.delete(version::TABLE, row_key);
                 self.usage(id, DirectoryId::ROOT)?.subtract_version(&row);
-                // In between something else was there, or nothing.
+                // `since` restarts here, because this version was not current in snapshots taken in the meantime.
                 self.put_entry(id, &place, &KeyRow { since: self.stamp.sequence, ..row })?;
             }
             break;
@@ -239,18 +246,18 @@ impl Tx<'_> {
     }
 }
 
-/// Keys with their rows of `version`: by name, the latest version first.
+/// An iterator that merges current keys with their rows in `version`, ordered by name and then newest first.
 pub(crate) struct Versions<'a> {
     keys: Walk<'a>,
-    /// Read ahead.
+    /// The next current key, read ahead.
     key: Option<(Bytes, KeyRow)>,
     earlier: Peekable<Rows<'a>>,
-    /// The name whose latest version has been seen.
+    /// The last name whose latest version has been returned.
     seen: Option<Bytes>,
 }
 
 impl<'a> Versions<'a> {
-    /// Begins with names at or after `from`.
+    /// Starts at the first name that satisfies the lower bound `from`.
     pub fn from(
         view: &'a NamespaceView<'a>,
         bucket: &BucketRow,
@@ -267,7 +274,7 @@ impl<'a> Versions<'a> {
         Self::open(view, bucket, prefix, from, start, None)
     }
 
-    /// Begins behind a version of a key.
+    /// Starts after the given version of a key.
     pub fn behind(
         view: &'a NamespaceView<'a>,
         bucket: &BucketRow,
@@ -294,7 +301,7 @@ impl<'a> Versions<'a> {
         Ok(Self { keys, key, earlier, seen })
     }
 
-    /// The next version, and whether it is its key's latest.
+    /// Returns the next version with its key's name, and whether it is the key's latest version.
     pub fn next(&mut self) -> Result<Option<(Bytes, VersionRow, bool)>, Stop> {
         let earlier = match self.earlier.peek() {
             None => None,
@@ -304,7 +311,7 @@ impl<'a> Versions<'a> {
                     .earlier
                     .next()
                     .and_then(Result::err)
-                    .map_or_else(|| Error::internal("a row that could not be read was").into(), Stop::from));
+                    .map_or_else(|| Error::internal("a version scan lost its read error").into(), Stop::from));
             }
         };
         if let Some((name, row)) = self.key.take_if(|(name, _)| earlier.as_ref().is_none_or(|earlier| *name <= earlier))
@@ -321,7 +328,7 @@ impl<'a> Versions<'a> {
     }
 }
 
-/// A page of versions.
+/// Returns one page of a bucket's versions.
 pub(crate) fn list(
     view: &NamespaceView<'_>,
     address: &Address,
@@ -334,9 +341,9 @@ pub(crate) fn list(
     let after = match VersionId::parse(version_marker) {
         _ if version_marker.is_empty() => None,
         None => {
-            return Err(Error::invalid(format!("version id marker `{}` is none", version_marker.escape_debug())).into());
+            return Err(Error::invalid(format!("invalid version id marker `{}`", version_marker.escape_debug())).into());
         }
-        // Where that was deleted meanwhile, the key's versions are told once more rather than not at all.
+        // If the `null` version has been deleted since the last page, repeat the key's versions rather than skip them.
         Some(VersionId::Null) => {
             Some(find(view, &bucket, marker, VersionId::Null)?.map_or(u64::MAX, |at| at.into_row().generation))
         }
@@ -354,7 +361,7 @@ pub(crate) fn list(
     };
     while let Some((name, version, latest)) = versions.next()? {
         if !name.starts_with(prefix) {
-            // Above the prefix, or behind it.
+            // The name sorts before or after all names with the prefix.
             if name[..] > prefix[..] {
                 break;
             }
@@ -392,26 +399,30 @@ pub(crate) fn list(
     Ok(page)
 }
 
-/// Refuses what would leave a key's versions behind.
+/// Rejects `operation` in a versioned bucket, because it would bypass the key's version history. The error suggests
+/// `alternative`.
 pub(crate) fn require_none(bucket: &BucketRow, what: &str, instead: &str) -> Result<(), Error> {
     match bucket.versioning() {
         Versioning::Off => Ok(()),
-        _ => Err(Error::new(ErrorCode::NotSupported, format!("{what} in a bucket that keeps versions: {instead}"))),
+        _ => Err(Error::new(
+            ErrorCode::NotSupported,
+            format!("{what} is not supported in a versioned bucket; {instead}"),
+        )),
     }
 }
 
-/// Judges a change of a bucket's versioning.
+/// Checks that a bucket's versioning state can change to `to`.
 pub(crate) fn check_change(view: &dyn Read, bucket: &BucketRow, to: Versioning) -> Result<(), Stop> {
     let id = bucket.id.to_be_bytes();
     if view.scan_prefix(open::TABLE, &id, Bound::Unbounded)?.next().is_some() {
-        let text = "files of the bucket are written to: versions can be kept once these are closed";
+        let text = "cannot change versioning while the bucket has files open for writing; close them first";
         return Err(Error::new(ErrorCode::LeaseHeld, text).into());
     }
     if to == Versioning::Off && bucket.versioning() != Versioning::Off {
-        return Err(Error::invalid("a bucket that kept versions can suspend versioning, not forget it").into());
+        return Err(Error::invalid("versioning cannot be turned off once enabled; suspend it instead").into());
     }
     if to != Versioning::Off && bucket.layout() == Layout::FileSystemOptimized {
-        let text = "a bucket of layout FILE_SYSTEM_OPTIMIZED keeps no versions; snapshots keep what it was";
+        let text = "FILE_SYSTEM_OPTIMIZED buckets do not support versioning; use snapshots instead";
         return Err(Error::new(ErrorCode::NotSupported, text).into());
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Versions against a plain model: each key is a list of them.
+//! Compares versioning with a simple model in which each key is a list of versions.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::tables::{key, past, snapshot, usage, value, version as rows};
 
 const KEYS: [&[u8]; 4] = [b"a", b"a/b", b"a/c", b"b\0"];
 
-/// A version as the model keeps it; a delete marker has no bytes.
+/// A version in the model. A delete marker has no bytes.
 #[derive(Clone, PartialEq, Debug)]
 struct Version {
     id: String,
@@ -24,11 +24,11 @@ struct Version {
     bytes: Option<Vec<u8>>,
 }
 
-/// What the bucket is to hold.
+/// The expected contents of the bucket.
 #[derive(Clone, Default)]
 struct Model {
     versioning: Versioning,
-    /// The latest version last.
+    /// Each key's versions, oldest first.
     keys: BTreeMap<Vec<u8>, Vec<Version>>,
     snapshots: BTreeMap<String, BTreeMap<Vec<u8>, Vec<u8>>>,
 }
@@ -52,7 +52,7 @@ impl Test {
         *self.seen.entry(what).or_default() += 1;
     }
 
-    /// Adds a version as the bucket's versioning has it.
+    /// Adds a version to the model according to the bucket's versioning state, and returns the expected version id.
     fn succeed(&mut self, key: &[u8], bytes: Option<Vec<u8>>) -> String {
         let generation = self.world.sequence;
         let versions = self.model.keys.entry(key.to_vec()).or_default();
@@ -99,7 +99,7 @@ impl Test {
         self.count("delete");
     }
 
-    /// Deletes several versions in one step, some of which may not be there.
+    /// Deletes several versions in one command. Some of them may not exist.
     fn delete_versions(&mut self) {
         let mut named = Vec::new();
         let mut want = Vec::new();
@@ -168,7 +168,7 @@ impl Test {
         let found = read::find_key(store, &address(&self.at), &name(path), wanted);
         match found.and_then(|at| read::describe_key(store, &name(path), &at, true)) {
             Ok(found) => {
-                // Long reads look it up again, by what they were told.
+                // A long read looks the key up again with the version and content generation of the first response.
                 let (version, content) = (VersionId::parse(&found.info.version), found.info.content);
                 let again = read::Wanted { version, content, ..Default::default() };
                 assert!(read::find_key(store, &address(&self.at), &name(path), again).is_ok(), "{found:?}");
@@ -208,7 +208,7 @@ impl Test {
         }
     }
 
-    /// Pages of versions, put together, are those of the model.
+    /// Checks that the concatenated pages of a version listing match the model.
     fn check_list(&self, prefix: &[u8], delimiter: &[u8]) {
         let mut want: Vec<(Vec<u8>, String, bool, bool)> = Vec::new();
         for (key, versions) in self.model.keys.iter().filter(|(key, _)| key.starts_with(prefix)) {
@@ -251,7 +251,7 @@ impl Test {
         assert_eq!(got, want, "{prefix:?} {delimiter:?}");
     }
 
-    /// In the end everything goes, with nothing left behind.
+    /// Deletes everything, and checks that no rows are left behind.
     fn drain(&mut self) {
         let at = address(&self.at);
         let by = Caller { user: "o".into(), ..Caller::default() };
