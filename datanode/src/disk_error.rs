@@ -4,25 +4,27 @@ use std::io;
 
 use ozone_common::{Error, ErrorCode};
 
-/// Whether an error says that the disk does not give what was written.
+/// Returns whether the error means that the disk cannot return the stored data, as with a bad sector.
 pub(crate) fn is_unreadable(error: &io::Error) -> bool {
-    // Of a bad sector Linux says EIO to reads through its page cache, and ENODATA to direct ones; EILSEQ where the disk's own checksum is wrong.
+    // For a bad sector, Linux returns EIO to buffered reads and ENODATA to direct reads. It returns EILSEQ if the
+    // disk's own checksum does not match.
     use rustix::io::Errno;
     [Errno::IO, Errno::NODATA, Errno::ILSEQ].iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
 }
 
-/// Whether a disk volume stays in use after an error of it, since that passes: the disk is full, or this process has too many files open.
+/// Returns whether the error is temporary, so that the disk volume stays in use: the disk is full, or the process has
+/// too many open files.
 pub(crate) fn will_pass(error: &Error) -> bool {
     matches!(error.code, ErrorCode::DiskFull | ErrorCode::Overloaded)
 }
 
-/// Whether an error says that this process, or the machine, has as many files open as it may.
+/// Returns whether the process or the system has reached its limit of open files.
 pub(crate) fn is_out_of_files(error: &io::Error) -> bool {
     let code = error.raw_os_error();
     [rustix::io::Errno::MFILE, rustix::io::Errno::NFILE].iter().any(|errno| code == Some(errno.raw_os_error()))
 }
 
-/// Whether an error says that there is no space, or none left for this user.
+/// Returns whether the disk is full or the user's disk quota is exceeded.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

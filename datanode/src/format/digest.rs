@@ -1,16 +1,18 @@
-//! Digest of a replica: equal on replicas that hold the same blocks and tombstones, whatever the order of events. Pure.
+//! The digest of a replica. Replicas with the same blocks and tombstones have the same digest, regardless of the order
+//! of writes and deletes. This module does no I/O.
 //!
-//! It is the sum modulo 2^256 of the SHA-256 of each item, so that a delete or a seal changes it without reading the rest. It finds
-//! damage and divergence, not malice: nobody but datanodes of the cluster makes it.
+//! The digest is the sum modulo 2^256 of the SHA-256 of each item, so a delete or a seal can update it without reading
+//! the other items. It detects corruption and divergence. It need not resist an attacker, because only the cluster's
+//! datanodes compute it.
 
 use ozone_common::id::BlockId;
 use ring::digest::{SHA256, digest};
 
-/// A sum of items.
+/// A 256-bit sum of item hashes, as little-endian limbs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Digest([u64; 4]);
 
-/// What is counted of a block.
+/// The fields of a block that the digest covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct BlockItem {
     pub block: BlockId,
@@ -24,10 +26,10 @@ impl Digest {
     pub(crate) fn add_block(&mut self, item: BlockItem) {
         self.add(&item.hash());
     }
-    /// Takes a block out.
+    /// Removes a block that was added earlier.
     pub(crate) fn remove_block(&mut self, item: BlockItem) {
         let Self(hash) = item.hash();
-        // Two's complement over 256 bits.
+        // Subtract by adding the 256-bit two's complement.
         let mut carry = true;
         let mut negated = [0; 4];
         for (to, from) in negated.iter_mut().zip(hash) {
@@ -41,7 +43,7 @@ impl Digest {
         item[..8].copy_from_slice(&block.get().to_be_bytes());
         self.add(&Self::hash(&item));
     }
-    /// Adds all items of another.
+    /// Adds all items of another digest.
     pub(crate) fn add(&mut self, other: &Self) {
         let mut carry = false;
         for (to, from) in self.0.iter_mut().zip(other.0) {
@@ -50,7 +52,7 @@ impl Digest {
             (*to, carry) = (sum, over || more);
         }
     }
-    /// As reported and stored: little-endian.
+    /// Returns the little-endian encoding, which is used in reports and in the index.
     pub(crate) fn to_bytes(self) -> [u8; 32] {
         let mut bytes = [0; 32];
         for (chunk, limb) in bytes.chunks_exact_mut(8).zip(self.0) {
@@ -58,7 +60,7 @@ impl Digest {
         }
         bytes
     }
-    /// What [`Digest::to_bytes`] gave.
+    /// Decodes the output of [`Digest::to_bytes`].
     pub(crate) fn from_bytes(bytes: &[u8; 32]) -> Self {
         let mut limbs = [0; 4];
         for (limb, chunk) in limbs.iter_mut().zip(bytes.as_chunks::<8>().0) {
@@ -98,7 +100,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn order_and_history_do_not_matter(mut locals in proptest::collection::vec(0..1000u32, 0..20), gone in 0..1000u32) {
+        fn order_and_history_do_not_matter(
+            mut locals in proptest::collection::vec(0..1000u32, 0..20),
+            gone in 0..1000u32,
+        ) {
             let mut one = Digest::default();
             one.add_block(item(gone));
             locals.iter().for_each(|local| one.add_block(item(*local)));

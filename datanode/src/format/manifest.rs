@@ -1,6 +1,7 @@
-//! The file `replica` in a replica's folder: what must be known of it without its segments.
+//! The manifest: the file `replica` in a replica's directory, which stores the metadata that the segments do not.
 //!
-//! Written whole or not at all: when it is made, when it closes, when damage is found. Between, its segments tell.
+//! The datanode replaces the file atomically, for example when it creates, closes or quarantines the replica. Between
+//! these events, only the segments record the replica's changes.
 
 use std::io;
 use std::path::Path;
@@ -13,70 +14,71 @@ use prost::Message;
 const FILE: &str = "replica";
 const MAGIC: &[u8; 8] = b"O3REPL\0\x01";
 
-/// What is wrong with a replica.
+/// The corruption for which a replica is quarantined.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Damage {
     pub why: String,
-    /// The index still has all blocks, though some do not read.
+    /// Whether the index still lists every block, although some are unreadable.
     pub lists_all: bool,
 }
 
 impl Damage {
-    /// Bytes of blocks that are known do not read, or are wrong.
+    /// Describes corrupt or unreadable data in blocks that the index still lists.
     pub(crate) fn of_bytes(why: String) -> Self {
         Self { why, lists_all: true }
     }
 
-    /// There may have been blocks that nobody here knows of any more.
+    /// Describes corruption after which blocks may be missing from the index.
     pub(crate) fn of_index(why: String) -> Self {
         Self { why, lists_all: false }
     }
 }
 
-/// What the file says.
+/// The contents of the manifest file.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Manifest {
     #[prost(fixed64, tag = "1")]
     pub container: u64,
-    /// The highest epoch that it was told.
+    /// The highest epoch that the replica has received.
     #[prost(uint32, tag = "2")]
     pub epoch: u32,
-    /// Datanodes of the container when it was made, 16 bytes each.
+    /// IDs of the container's member datanodes when the replica was created, 16 bytes each.
     #[prost(bytes = "vec", repeated, tag = "3")]
     pub members: Vec<Vec<u8>>,
-    /// It is CLOSED, and these were its segments then.
+    /// The segments at the time of closing. Present only if the replica is CLOSED.
     #[prost(message, optional, tag = "4")]
     pub closed: Option<Closed>,
-    /// Why it is quarantined; empty where it is not.
+    /// The reason for the quarantine, or empty if the replica is not quarantined.
     #[prost(string, tag = "5")]
     pub unhealthy: String,
-    /// A crash makes it worth nothing: it is being copied from elsewhere, or is on another disk volume now.
+    /// Whether recovery must discard the replica, because it is still being copied here or has moved to another disk
+    /// volume.
     #[prost(bool, tag = "6")]
     pub importing: bool,
-    /// Where it is quarantined: its index still has all blocks, though some do not read.
+    /// For a quarantined replica, whether the index still lists every block, although some are unreadable.
     #[prost(bool, tag = "7")]
     pub lists_all: bool,
 }
 
-/// Segments of a replica at its close.
+/// The segments that a replica had when it closed.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Closed {
     #[prost(message, repeated, tag = "1")]
     pub segments: Vec<ClosedSegment>,
 }
 
-/// A segment at the close. Compaction may have replaced it since.
+/// A segment that existed when the replica closed. Compaction may have replaced it since.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ClosedSegment {
     #[prost(uint32, tag = "1")]
     pub number: u32,
-    /// Bytes of its file.
+    /// Length of the segment file in bytes.
     #[prost(uint64, tag = "2")]
     pub length: u64,
 }
 
 impl Manifest {
-    /// Writes it, durably.
+    /// Writes the manifest to `dir`, atomically and durably.
     pub(crate) fn save(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         disk.write_atomic(&dir.join(FILE), &self.bytes())
     }
@@ -89,17 +91,17 @@ impl Manifest {
         bytes
     }
 
-    /// Reads it; `Ok(None)` where there is none.
+    /// Reads the manifest in `dir`. Returns `None` if the file does not exist.
     ///
     /// # Errors
-    /// `InvalidData` where it is not what was written; others where it cannot be read.
+    /// `InvalidData` if the file is corrupt, or the I/O error if it cannot be read.
     pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
         let path = dir.join(FILE);
         if !disk.exists(&path) {
             return Ok(None);
         }
         let bytes = disk.read(&path)?;
-        let damaged = || io::Error::new(io::ErrorKind::InvalidData, format!("`{}` is damaged", path.display()));
+        let damaged = || io::Error::new(io::ErrorKind::InvalidData, format!("`{}` is corrupt", path.display()));
         Self::parse(&bytes).map(Some).ok_or_else(damaged)
     }
 
@@ -112,17 +114,17 @@ impl Manifest {
         Self::decode(body).ok()
     }
 
-    /// Whose it is.
+    /// Returns the ID of the replica's container, or `None` if the stored ID is invalid.
     pub(crate) fn container(&self) -> Option<ContainerId> {
         ContainerId::new(self.container)
     }
 
-    /// Why it is quarantined, where it is.
+    /// Returns the corruption for which the replica is quarantined, if any.
     pub(crate) fn damage(&self) -> Option<Damage> {
         (!self.unhealthy.is_empty()).then(|| Damage { why: self.unhealthy.clone(), lists_all: self.lists_all })
     }
 
-    /// Its members; what is no id is left out.
+    /// Returns the member datanodes, skipping invalid IDs.
     pub(crate) fn members(&self) -> Vec<DatanodeId> {
         self.members.iter().filter_map(|bytes| DatanodeId::from_slice(bytes).ok()).collect()
     }

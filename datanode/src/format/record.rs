@@ -1,24 +1,26 @@
-//! Records: what a segment file is made of. Pure; docs/internals/formats/segment.md is the description, its example is checked here.
+//! The records that make up a segment file. This module does no I/O. docs/internals/formats/segment.md specifies the
+//! format, and a test in this module checks its example.
 //!
-//! Every record says itself what it is, where it lies and which segment it belongs to, under a CRC32C of its own; so a scan from any
-//! record on finds the rest, and bytes that were written to a wrong place or left by another file are never taken for data.
+//! Each record stores its kind, position and segment number, protected by its own CRC32C. A scan can therefore start at
+//! any record, and never mistakes a misdirected write or stale bytes of another file for data.
 //!
-//! `durable_to` tells how much of the segment had been synced when the record was written. It separates a torn tail from damage:
-//! bad bytes below the `durable_to` of any later record were once on disk, so they are damage, not a write that never completed.
+//! Each record also stores `durable_to`, the number of bytes of the segment that were synced when the record was
+//! written. This distinguishes a torn tail from corruption: invalid bytes below the `durable_to` of any later record
+//! were once durable, so they are corruption and not an incomplete write.
 
 use ozone_common::checksum::{crc32c, first_mismatch};
 use ozone_common::id::{BlockId, ContainerId};
 use ozone_common::limits::{BLOCK_LENGTH_MAX, BYTES_PER_CHECKSUM, FRAME_PAYLOAD_MAX};
 
-/// Bytes of a record before its words.
+/// Length in bytes of the fixed part of a record header, which [`Header::words`] follows.
 pub(crate) const HEADER_BYTES: usize = 48;
-/// Records begin at multiples of this.
+/// Alignment of records within a segment, in bytes.
 pub(crate) const RECORD_ALIGN: u64 = 8;
-/// Payloads of [`Header::paged`] records begin at multiples of this, so that their pages can be given back.
+/// Alignment of the payloads of [`Header::paged`] records, which lets hole punching free their pages.
 pub(crate) const PAGE: u64 = 4096;
-/// LIMIT: words after a header: the checksums of the largest chunk.
+/// LIMIT: maximum number of 32-bit words after a header, enough for the checksums of the largest chunk.
 pub(crate) const WORDS_MAX: usize = FRAME_PAYLOAD_MAX / BYTES_PER_CHECKSUM;
-/// LIMIT: bytes of a segment, since positions are kept in units of 8 bytes in 32 bits.
+/// LIMIT: maximum length of a segment in bytes, because positions are stored as 32-bit counts of 8-byte units.
 pub(crate) const SEGMENT_BYTES_MAX: u64 = 1 << 35;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"O3R1");
@@ -27,27 +29,29 @@ const FLAG_PAGED: u8 = 1;
 const _: () = assert!(WORDS_MAX <= u16::MAX as usize);
 const _: () = assert!(BLOCK_LENGTH_MAX <= u32::MAX as u64);
 
-/// What a record says.
+/// The type of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub(crate) enum Kind {
-    /// A whole block, final. Payload; words are its checksums.
+    /// A complete, final block. The words are the checksums of the payload.
     Put = 1,
-    /// Bytes `offset..offset + length` of a block. Payload; words are their checksums.
+    /// Bytes `offset..offset + length` of a block. The words are the checksums of the payload.
     Chunk = 2,
-    /// The block is final at `length`.
+    /// Makes the block final at `length`.
     Finish = 3,
-    /// The block is final at `length` under `epoch`, whatever it held before. A word: checksum of the last window, where it was cut.
+    /// Makes the block final at `length` under `epoch`, even if it was longer. If the seal truncates a checksum window,
+    /// the only word is the checksum of the shortened window.
     Seal = 4,
-    /// Nothing below `epoch` is taken for the block.
+    /// Promises to reject writes of the block below `epoch`.
     Promise = 5,
-    /// `length` blocks from this one on are deleted for good. Words: the transaction, low half first.
+    /// Permanently deletes `length` blocks, starting with this one. The words are the delete transaction ID, low half
+    /// first.
     Tombstone = 6,
-    /// What there is of a block that was never finished is dropped; its replica closes.
+    /// Drops the data of an unfinished block because the replica is closing.
     Discard = 7,
-    /// Nothing follows: all before is durable.
+    /// Ends the segment. All earlier records are durable.
     End = 8,
-    /// `length` bytes without meaning, up to a page.
+    /// Padding of `length` bytes, up to the next page boundary.
     Fill = 9,
 }
 
@@ -67,7 +71,7 @@ impl Kind {
         })
     }
 
-    /// Whether payload follows the words.
+    /// Returns whether a payload follows the header and its words.
     pub(crate) fn has_payload(self) -> bool {
         matches!(self, Self::Put | Self::Chunk)
     }
@@ -77,27 +81,29 @@ impl Kind {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Header {
     pub kind: Kind,
-    /// The payload begins at a multiple of [`PAGE`].
+    /// Whether the payload starts at a multiple of [`PAGE`].
     pub paged: bool,
     pub epoch: u32,
-    /// Of `End` and `Fill`: local number 0 of the container.
+    /// The block that the record applies to. `End` and `Fill` records use local number 0 of the container.
     pub block: BlockId,
-    /// Where in the block the payload begins.
+    /// Offset of the payload within the block.
     pub offset: u32,
-    /// Bytes of payload; of the block (`Finish`, `Seal`); blocks (`Tombstone`); bytes that follow (`Fill`).
+    /// The payload length (`Put`, `Chunk`), block length (`Finish`, `Seal`), number of blocks (`Tombstone`) or padding
+    /// length (`Fill`).
     pub length: u32,
-    /// Bytes of the segment that were durable when this was written.
+    /// Number of bytes of the segment that were durable when this record was written.
     pub durable_to: u64,
-    /// Where in the segment it lies.
+    /// Position of this record in the segment.
     pub position: u64,
     pub segment: u32,
-    /// CRC32C of the block up to the end of this payload, or to `length`.
+    /// CRC32C of the block up to the end of this payload, or up to `length` if there is no payload.
     pub block_crc: u32,
+    /// The variable part of the header. [`Kind`] documents its meaning for each type of record.
     pub words: Vec<u32>,
 }
 
 impl Header {
-    /// A record about its segment, not about a block.
+    /// Creates a record that applies to the segment and not to a block: `End` or `Fill`.
     pub(crate) fn of_segment(
         kind: Kind,
         container: ContainerId,
@@ -122,22 +128,22 @@ impl Header {
         }
     }
 
-    /// Where in the segment the payload begins.
+    /// Returns the position of the payload in the segment.
     pub(crate) fn payload_start(&self) -> u64 {
         payload_start(self.paged, self.position, self.words.len())
     }
 
-    /// Bytes of payload, or of what fills a page.
+    /// Returns the length of the payload or, for a `Fill`, of the padding.
     pub(crate) fn payload_bytes(&self) -> u64 {
         if self.kind.has_payload() || self.kind == Kind::Fill { u64::from(self.length) } else { 0 }
     }
 
-    /// Where the next record begins.
+    /// Returns the position of the next record.
     pub(crate) fn end(&self) -> u64 {
         (self.payload_start() + self.payload_bytes()).next_multiple_of(RECORD_ALIGN)
     }
 
-    /// Header and words as they lie on disk, with the padding before a paged payload.
+    /// Appends the encoded header and words to `into`, followed by the padding before a page-aligned payload.
     pub(crate) fn encode(&self, into: &mut Vec<u8>) {
         debug_assert!(self.position.is_multiple_of(RECORD_ALIGN) && self.durable_to.is_multiple_of(RECORD_ALIGN));
         let from = into.len();
@@ -163,7 +169,8 @@ impl Header {
         into.resize(from + start as usize, 0);
     }
 
-    /// Bytes of header and words that a record needs, from its first [`HEADER_BYTES`]; `None` where these begin no record.
+    /// Returns the combined length of the header and its words, given the first [`HEADER_BYTES`] of a record. Returns
+    /// `None` if `bytes` is not the start of a record.
     pub(crate) fn needed(bytes: &[u8]) -> Option<usize> {
         if u32_at(bytes, 0)? != MAGIC {
             return None;
@@ -172,8 +179,8 @@ impl Header {
         (words <= WORDS_MAX).then_some(HEADER_BYTES + 4 * words)
     }
 
-    /// The record that begins with `bytes` (which may go on beyond it) at `position` of segment `segment` of `container`.
-    /// `None` where it is not there, damaged, or belongs elsewhere.
+    /// Decodes the record at the start of `bytes`, which were read at `position` of the given segment. Ignores trailing
+    /// bytes. Returns `None` if the record is incomplete or corrupt, or belongs to another location.
     pub(crate) fn decode(bytes: &[u8], container: ContainerId, segment: u32, position: u64) -> Option<Self> {
         let bytes = bytes.get(..Self::needed(bytes)?)?;
         if u32_at(bytes, 4)? != crc32c(&bytes[8..]) {
@@ -197,7 +204,7 @@ impl Header {
         (here && bytes[9] & !FLAG_PAGED == 0 && header.makes_sense()).then_some(header)
     }
 
-    /// Relations between fields that every writer keeps.
+    /// Returns whether the fields satisfy the invariants of the format.
     fn makes_sense(&self) -> bool {
         let windows = (self.length as usize).div_ceil(BYTES_PER_CHECKSUM);
         let (offset, length) = (u64::from(self.offset), u64::from(self.length));
@@ -217,12 +224,12 @@ impl Header {
         within && self.durable_to <= self.position && (self.kind.has_payload() || !self.paged)
     }
 
-    /// Whether `payload` is what the words say.
+    /// Returns whether `payload` has the expected length and matches the checksums in the words.
     pub(crate) fn payload_matches(&self, payload: &[u8]) -> bool {
         payload.len() as u64 == self.payload_bytes() && first_mismatch(payload, &self.words).is_none()
     }
 
-    /// The delete transaction of a tombstone.
+    /// Returns the delete transaction ID of a tombstone.
     pub(crate) fn transaction(&self) -> u64 {
         match self.words[..] {
             [low, high] => u64::from(low) | u64::from(high) << 32,
@@ -236,39 +243,40 @@ fn payload_start(paged: bool, position: u64, words: usize) -> u64 {
     if paged { after.next_multiple_of(PAGE) } else { after }
 }
 
-/// Bytes of a [`Kind::Fill`] at `position` that ends at a page; `None` where it lies at one already.
+/// Returns the length of a [`Kind::Fill`] at `position` that ends at a page boundary, or `None` if `position` is
+/// already page-aligned.
 pub(crate) fn fill_length(position: u64) -> Option<u32> {
     let end = (position + HEADER_BYTES as u64).next_multiple_of(PAGE);
     (!position.is_multiple_of(PAGE)).then_some((end - position) as u32 - HEADER_BYTES as u32)
 }
 
-/// What a record with payload takes of its segment, known without reading it.
+/// The space that a record with a payload occupies in its segment, computed without reading the record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Extent {
     pub payload_start: u64,
-    /// Where the next record begins.
+    /// Position of the next record.
     pub end: u64,
 }
 
 impl Extent {
-    /// Of the record at `position` with `length` bytes of payload.
+    /// Computes the extent of the record at `position` with `length` bytes of payload.
     pub(crate) fn of(paged: bool, position: u64, length: u32) -> Self {
         let payload_start = payload_start(paged, position, (length as usize).div_ceil(BYTES_PER_CHECKSUM));
         Self { payload_start, end: (payload_start + u64::from(length)).next_multiple_of(RECORD_ALIGN) }
     }
 
-    /// Whole pages of a paged payload: what can be punched out.
+    /// Returns the range of whole pages in a page-aligned payload, which hole punching can free.
     pub(crate) fn pages(&self) -> std::ops::Range<u64> {
         self.payload_start..(self.end / PAGE * PAGE).max(self.payload_start)
     }
 }
 
-/// The words of a tombstone.
+/// Encodes a delete transaction ID as the words of a tombstone.
 pub(crate) fn transaction_words(transaction: u64) -> Vec<u32> {
     vec![transaction as u32, (transaction >> 32) as u32]
 }
 
-/// First bytes of a segment file: what it is, so that a file in a wrong folder is not taken for another's.
+/// The header of a segment file. It identifies the segment, so that a file in the wrong directory is detected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SegmentHead {
     pub container: ContainerId,
@@ -276,7 +284,7 @@ pub(crate) struct SegmentHead {
     pub paged: bool,
 }
 
-/// Bytes of a [`SegmentHead`]; the first record follows.
+/// Length of a [`SegmentHeader`] in bytes. The first record follows it.
 pub(crate) const SEGMENT_HEAD_BYTES: u64 = 32;
 const SEGMENT_MAGIC: &[u8; 8] = b"O3SEGM\0\x01";
 
@@ -340,7 +348,7 @@ mod tests {
         bytes
     }
 
-    /// Whether the bytes are a whole record with its payload.
+    /// Returns whether `bytes` contains a complete, valid record, including its payload.
     fn whole(bytes: &[u8], position: u64) -> bool {
         let Some(header) = Header::decode(bytes, container(), 2, position) else { return false };
         let start = (header.payload_start() - position) as usize;
@@ -389,7 +397,7 @@ mod tests {
             .split("```hex\n")
             .nth(1)
             .and_then(|rest| rest.split("```").next())
-            .expect("the page has an example")
+            .expect("segment.md should contain a hex example")
             .lines()
             .map(|line| line.split('#').next().unwrap_or(""))
             .collect();
@@ -472,7 +480,7 @@ mod tests {
             if magic && bytes.len() >= 12 {
                 bytes[..4].copy_from_slice(&MAGIC.to_le_bytes());
                 bytes[11] = 0;
-                // A right checksum, so that the fields are looked at.
+                // Store a valid checksum, so that decoding goes on to validate the fields.
                 if let Some(needed) = Header::needed(&bytes).filter(|needed| *needed <= bytes.len()) {
                     let crc = crc32c(&bytes[8..needed]);
                     bytes[4..8].copy_from_slice(&crc.to_le_bytes());

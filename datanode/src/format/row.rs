@@ -1,7 +1,8 @@
-//! Rows of the index: where blocks lie. Pure; docs/internals/formats/segment.md lists them.
+//! The rows of the block index, which maps blocks to their records. This module does no I/O.
+//! docs/internals/formats/segment.md lists the tables.
 //!
-//! Keys are big-endian, so that a container's rows are neighbours and a range of blocks is a scan. Values are little-endian and
-//! positional, since a lookup is on the path of every small read.
+//! Keys are big-endian, so that a container's rows are adjacent and one scan reads a range of blocks. Values are
+//! little-endian fields in a fixed order, which are fast to decode, because every small read needs a lookup.
 
 use bytes::Bytes;
 use ozone_common::id::{BlockId, ContainerId};
@@ -11,20 +12,20 @@ use super::record::{RECORD_ALIGN, SEGMENT_BYTES_MAX};
 
 /// Block id → [`BlockRow`].
 pub(crate) const BLOCKS: Table = Table("block");
-/// Block id ‖ offset (u32) → [`PieceRow`]: the chunks of blocks that came in chunks.
+/// Block id ‖ offset (u32) → [`ChunkRow`], for blocks that were written in chunks.
 pub(crate) const PIECES: Table = Table("piece");
-/// Block id → nothing: blocks that are not final.
+/// Block id → empty value, for each block that is not final.
 pub(crate) const UNFINISHED: Table = Table("unfinished");
-/// First deleted block id → count (u32). Ranges of a container do not overlap and do not touch.
+/// First deleted block id → count (u32). The ranges of a container neither overlap nor adjoin.
 pub(crate) const TOMBSTONES: Table = Table("tombstone");
 /// Container ‖ segment (u32) → [`SegmentRow`].
 pub(crate) const SEGMENTS: Table = Table("segment");
 /// Container → [`CountsRow`].
 pub(crate) const COUNTS: Table = Table("counts");
-/// Container ‖ segment (u32) ‖ start (u64) → length (u64): pages of deleted blocks not yet given back.
+/// Container ‖ segment (u32) ‖ start (u64) → length (u64): pages of deleted blocks that await hole punching.
 pub(crate) const HOLES: Table = Table("hole");
 
-/// Every table and how it is used.
+/// All tables of the index, with their options.
 pub(crate) const TABLES: &[(Table, TableOptions)] = &[
     (BLOCKS, TableOptions::Rows),
     (PIECES, TableOptions::Rows),
@@ -35,47 +36,48 @@ pub(crate) const TABLES: &[(Table, TableOptions)] = &[
     (HOLES, TableOptions::Queue),
 ];
 
-/// Where a record lies.
+/// The location of a record within a replica.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Place {
     pub segment: u32,
-    /// A multiple of 8.
+    /// Position in the segment, a multiple of 8.
     pub position: u64,
 }
 
-/// The end of a block that was cut within a chunk.
+/// Describes how a seal truncated a block, which may then end in the middle of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Cut {
-    /// Bytes of the whole block before the cut: of a [`Body::Whole`] those of its record.
+    /// Length of the block before the truncation. For a [`BlockLayout::Whole`], this is the payload length of its
+    /// record.
     pub stored: u32,
-    /// CRC32C of what is left of the last window; `None` where the cut is at a window's end.
+    /// CRC32C of the remainder of the last checksum window, or `None` if the block ends at a window boundary.
     pub last_window: Option<u32>,
 }
 
-/// Where a block's bytes are.
+/// How a block's data is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Body {
-    /// In one record.
+    /// In a single record.
     Whole(Place),
-    /// In the chunks listed in [`PIECES`].
+    /// In the chunk records that [`CHUNKS`] lists.
     Pieces,
 }
 
-/// A block.
+/// The index row of a block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct BlockRow {
-    /// Finished or sealed.
+    /// Whether the block is finished or sealed.
     pub is_final: bool,
-    /// The epoch it was written, or sealed, under.
+    /// The epoch under which the block was written or sealed.
     pub epoch: u32,
-    /// Nothing below this epoch is taken; at least `epoch`.
+    /// Writes below this epoch are rejected. At least `epoch`.
     pub promised: u32,
     pub length: u32,
-    /// CRC32C of its `length` bytes.
+    /// CRC32C of the block's `length` bytes.
     pub crc: u32,
     pub body: Body,
     pub cut: Option<Cut>,
-    /// The segment with the record that finished or sealed it, where that is another than its `Put`.
+    /// The segment with the block's latest `Finish`, `Seal` or `Promise` record, if there is one.
     pub ended_in: Option<u32>,
 }
 
@@ -87,7 +89,7 @@ const ENDED: u8 = 16;
 const PROMISED: u8 = 32;
 
 impl BlockRow {
-    /// Nothing written, nothing promised.
+    /// The row of a block that has no data and no promised epoch.
     pub(crate) const EMPTY: Self = Self {
         is_final: false,
         epoch: 0,
@@ -149,19 +151,19 @@ impl BlockRow {
         Some(Self { is_final: flags & FINAL != 0, epoch, promised, length, crc, body, cut, ended_in })
     }
 
-    /// Bytes of payload that lie on disk for a block in one record.
+    /// Returns the payload length on disk of a single-record block, including any bytes that a seal truncated.
     pub(crate) fn stored(&self) -> u32 {
         self.cut.map_or(self.length, |cut| cut.stored)
     }
 }
 
-/// A chunk.
+/// The index row of a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PieceRow {
     pub place: Place,
-    /// Bytes of its payload on disk.
+    /// Length of the chunk's payload on disk, in bytes.
     pub length: u32,
-    /// CRC32C of the block up to its end.
+    /// CRC32C of the block up to the end of this chunk.
     pub block_crc: u32,
 }
 
@@ -182,14 +184,14 @@ impl PieceRow {
     }
 }
 
-/// How far a segment is in the index.
+/// The index row of a segment, which records how much of the segment the index covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct SegmentRow {
-    /// Records before this are durable in the segment and applied here.
+    /// Records before this position are durable in the segment and applied to the index.
     pub synced: u64,
-    /// Records before this are applied here; those from `synced` on may be lost by a power failure.
+    /// Records before this position are applied to the index. A power failure may lose the records from `synced` on.
     pub applied: u64,
-    /// Bytes of records that still matter.
+    /// Total size in bytes of the live records, which compaction must keep.
     pub live: u64,
 }
 
@@ -207,22 +209,22 @@ impl SegmentRow {
     }
 }
 
-/// Totals of a replica.
+/// The totals of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct CountsRow {
-    /// Bytes of blocks.
+    /// Total length of the final blocks in bytes.
     pub used: u64,
-    /// Blocks.
+    /// Number of final blocks.
     pub blocks: u64,
-    /// The highest delete transaction carried out.
+    /// The highest delete transaction that has been applied.
     pub delete_sequence: u64,
-    /// Digest of blocks and tombstones; kept once the replica is closed.
+    /// Digest of the blocks and tombstones. Maintained once the replica is closed.
     pub digest: Option<[u8; 32]>,
-    /// Block ids that have a tombstone.
+    /// Number of block ids that have a tombstone.
     pub deleted: u64,
     /// Wrapping sum of [`id_hash`] over the final blocks. Unlike the digest, it is equal on all shards.
     pub ids: u32,
-    /// The row was stored in the short form, without `deleted` and `ids`. Recovery computes them.
+    /// Whether the row was stored in the short form, without `deleted` and `ids`. Recovery computes those two fields.
     pub needs_recount: bool,
 }
 
@@ -284,17 +286,17 @@ impl Fields<'_> {
     }
 }
 
-/// Key of a block's row.
+/// Returns the key of a block's row.
 pub(crate) fn block_key(block: BlockId) -> [u8; 8] {
     block.get().to_be_bytes()
 }
 
-/// The block of a key that begins with one.
+/// Returns the block id at the start of a key.
 pub(crate) fn block_of(key: &[u8]) -> Option<BlockId> {
     BlockId::new(u64::from_be_bytes(*key.first_chunk()?))
 }
 
-/// Key of a piece.
+/// Returns the key of a chunk's row.
 pub(crate) fn piece_key(block: BlockId, offset: u32) -> [u8; 12] {
     let mut key = [0; 12];
     key[..8].copy_from_slice(&block_key(block));
@@ -302,23 +304,23 @@ pub(crate) fn piece_key(block: BlockId, offset: u32) -> [u8; 12] {
     key
 }
 
-/// The offset in the key of a piece.
+/// Returns the offset stored in a chunk's key.
 pub(crate) fn piece_offset(key: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(key.get(8..12)?.try_into().ok()?))
 }
 
-/// First and first-after keys of the rows of `count` blocks from `first` on, in tables that are led by block ids.
+/// Returns the half-open key range of `count` blocks starting at `first`, for tables whose keys start with a block id.
 pub(crate) fn block_span(first: BlockId, count: u32) -> ([u8; 8], [u8; 8]) {
     (block_key(first), (first.get() + u64::from(count)).to_be_bytes())
 }
 
-/// First and first-after keys of a container's rows, in tables that are led by block ids.
+/// Returns the half-open key range of a container, for tables whose keys start with a block id.
 pub(crate) fn container_span(container: ContainerId) -> ([u8; 8], [u8; 8]) {
     let first = container.get() << ozone_common::id::LOCAL_BITS;
     (first.to_be_bytes(), (first + (1 << ozone_common::id::LOCAL_BITS)).to_be_bytes())
 }
 
-/// First and first-after keys of a container's rows in every table.
+/// Returns the half-open key range of a container in every table.
 pub(crate) fn container_rows(container: ContainerId) -> [(Table, Vec<u8>, Vec<u8>); 7] {
     let (blocks, blocks_end) = container_span(container);
     let (own, own_end) = (container.get().to_be_bytes(), (container.get() + 1).to_be_bytes());
@@ -335,12 +337,12 @@ pub(crate) fn container_rows(container: ContainerId) -> [(Table, Vec<u8>, Vec<u8
     ]
 }
 
-/// Key of a container's counts.
+/// Returns the key of a container's [`CountsRow`].
 pub(crate) fn container_key(container: ContainerId) -> [u8; 8] {
     container.get().to_be_bytes()
 }
 
-/// Key of a segment.
+/// Returns the key of a segment's row.
 pub(crate) fn segment_key(container: ContainerId, segment: u32) -> [u8; 12] {
     let mut key = [0; 12];
     key[..8].copy_from_slice(&container_key(container));
@@ -348,7 +350,7 @@ pub(crate) fn segment_key(container: ContainerId, segment: u32) -> [u8; 12] {
     key
 }
 
-/// Key of a hole.
+/// Returns the key of a hole's row.
 pub(crate) fn hole_key(container: ContainerId, segment: u32, start: u64) -> [u8; 20] {
     let mut key = [0; 20];
     key[..12].copy_from_slice(&segment_key(container, segment));
@@ -356,7 +358,7 @@ pub(crate) fn hole_key(container: ContainerId, segment: u32, start: u64) -> [u8;
     key
 }
 
-/// Container, segment and start of a hole's key.
+/// Splits a hole's key into container, segment and start position.
 pub(crate) fn hole_of(key: &[u8]) -> Option<(ContainerId, u32, u64)> {
     let (container, rest) = key.split_first_chunk::<8>()?;
     let (segment, start) = rest.split_first_chunk::<4>()?;

@@ -1,4 +1,6 @@
-//! Tables that note where they are found damaged: the block index is then made anew from the segments at the next start, since a disk that only lost that has lost nothing.
+//! A store wrapper that records whether corruption was detected in the block index.
+//!
+//! A corrupt index loses no data, because the next startup rebuilds it from the segments.
 
 use std::ops::Bound;
 use std::path::Path;
@@ -8,12 +10,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use ozone_kvstore::{Batch, Direction, Error, Read, Result, Rows, Store, Table};
 
-/// Whether damage was found. Set once, for good.
+/// Records whether corruption was detected. Once set, the flag is never cleared.
 #[derive(Default)]
 pub(crate) struct Rot(AtomicBool);
 
 impl Rot {
-    /// Damage was found.
     pub(super) fn note(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -22,6 +23,7 @@ impl Rot {
         self.0.load(Ordering::Relaxed)
     }
 
+    /// Sets the flag if `outcome` is a corruption error, and passes `outcome` through.
     fn look<T>(&self, outcome: Result<T>) -> Result<T> {
         outcome.inspect_err(|error| {
             if matches!(error, Error::Corrupt { .. }) {
@@ -31,7 +33,7 @@ impl Rot {
     }
 }
 
-/// A store below an index.
+/// A store that sets a flag whenever the wrapped store reports corruption.
 pub(super) struct NotingStore {
     pub store: Arc<dyn Store>,
     pub rot: Arc<Rot>,

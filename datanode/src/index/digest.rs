@@ -10,14 +10,15 @@ use super::edit::item;
 use crate::format::digest::Digest;
 use crate::replica_state::Replica;
 
-/// Computes the digest of a replica from the index; deletes meanwhile are counted.
+/// Computes a replica's digest from the index and stores it. The digest includes deletes that happen concurrently.
 ///
 /// # Errors
-/// `VolumeFailed`.
+/// `VolumeFailed` if the index cannot be read or written.
 pub(crate) fn make_digest(index: &Index, replica: &Arc<Replica>) -> Result<(), Error> {
     let mut edit = index.edit();
     edit.begin_digest(replica);
-    // ORDER: within the edit, so that each change is either in the snapshot or collected.
+    // ORDER: take the snapshot while holding the edit, so that each change is either in the snapshot or in the digest
+    // delta.
     let snapshot = index.store().snapshot();
     drop(edit);
     let mut digest = Digest::default();

@@ -1,14 +1,17 @@
-//! Changing the index: records applied to rows.
+//! Applies records to the rows of the block index.
 //!
-//! The same methods serve records just written and records found by recovery. In recovery a record may have been applied before, so each is
-//! idempotent; and lanes are replayed one after another, so the outcome does not depend on the order of records of different
-//! lanes: a tombstone beats everything, a higher epoch beats a lower one, data of a block that is final already is a copy.
+//! The same methods apply newly written records and records that recovery replays. Recovery may replay a record that
+//! was already applied, so every method is idempotent. Recovery also replays the segments of the two writer threads one
+//! after the other, so the result must not depend on the order of records from different writer threads: a tombstone
+//! overrides everything, a higher epoch overrides a lower one, and data for a block that is already final is treated as
+//! a duplicate.
 //!
 //! A merge may write a block again (`store/restore.rs`). The first record of the new attempt supersedes an unfinished
 //! earlier attempt, and any version under a lower epoch.
 //!
-//! [`Edit::commit`] writes rows, totals and coverage of segments in one batch. Chunks are looked up beneath the edit; so where those of a block changed
-//! in it, what is there is written first. That is safe at any point, since coverage comes last and records are idempotent.
+//! [`Edit::commit`] writes the rows, the totals and the segment coverage in one batch. Chunk lookups bypass the edit
+//! and read the index directly, so an edit that has changed a block's chunks flushes its pending changes before such a
+//! lookup. Flushing early is safe at any point, because the coverage is updated last and records are idempotent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,20 +31,20 @@ use crate::format::row::{
 };
 use crate::replica_state::Replica;
 
-/// What a change is to a replica's totals.
+/// The changes that an edit makes to one replica's totals.
 struct Touched {
     replica: Arc<Replica>,
-    /// Which segments have paged payloads.
+    /// Whether each segment, by number, has page-aligned payloads.
     paged: BTreeMap<u32, bool>,
     live: BTreeMap<u32, i64>,
-    /// `(synced, applied)`: how far segments are covered after this edit.
+    /// The `(synced, applied)` positions up to which the index covers each segment after this edit.
     covered: BTreeMap<u32, (u64, u64)>,
     used: i64,
     blocks: i64,
     deleted: u64,
     ids: u32,
     delete_sequence: u64,
-    /// Changes of the digest, where there is one.
+    /// The change to the digest, if the replica has a digest or is computing one.
     digest: Option<Digest>,
 }
 
@@ -92,22 +95,23 @@ impl Touched {
     }
 }
 
-/// What the digest counts of a block.
+/// Returns the fields of a block that the digest covers.
 pub(crate) fn item(block: BlockId, row: &BlockRow) -> BlockItem {
     BlockItem { block, epoch: row.epoch, length: row.length, crc: row.crc }
 }
 
+/// Live bytes counted for a record without a payload.
 const RECORD: i64 = HEADER_BYTES as i64;
 
-/// A change of the index. Dropped without [`Edit::commit`], nothing of it happened.
+/// A set of changes to the index. Dropping it without [`Edit::commit`] discards the pending changes.
 pub(crate) struct Edit<'a> {
     index: &'a Index,
     _apply: MutexGuard<'a, ()>,
     batch: Batch,
     rows: BTreeMap<BlockId, Option<BlockRow>>,
-    /// Deleted ranges by first block; `None` where the row goes. Those that stay do not overlap.
+    /// Changed deleted ranges by first block. `None` removes the row. The remaining ranges do not overlap.
     tombstones: BTreeMap<BlockId, Option<u32>>,
-    /// Blocks whose pieces changed in this edit.
+    /// Blocks whose chunks changed in this edit.
     pieces_of: BTreeSet<BlockId>,
     touched: BTreeMap<ContainerId, Touched>,
 }
@@ -125,7 +129,7 @@ impl<'a> Edit<'a> {
         }
     }
 
-    /// Changes so far; recovery commits in steps.
+    /// Returns the number of pending changes, which lets recovery commit in batches.
     pub(crate) fn len(&self) -> usize {
         self.batch.ops.len() + self.rows.len() + self.tombstones.len()
     }
@@ -134,7 +138,7 @@ impl<'a> Edit<'a> {
         self.touched.entry(replica.id).or_insert_with(|| Touched::new(replica.clone()))
     }
 
-    /// A block's row with the changes of this edit.
+    /// Returns a block's row, including the changes of this edit.
     pub(crate) fn row(&self, block: BlockId) -> Result<Option<BlockRow>, Error> {
         match self.rows.get(&block) {
             Some(row) => Ok(*row),
@@ -142,17 +146,17 @@ impl<'a> Edit<'a> {
         }
     }
 
-    /// Whether a block was deleted, in this edit or before.
+    /// Returns whether a block was deleted, in this edit or earlier.
     fn is_deleted(&self, block: BlockId) -> Result<bool, Error> {
         Ok(!self.tombstones(block, 1)?.is_empty())
     }
 
-    /// Segment `number` is covered up to `applied`, of which `synced` is durable.
+    /// Records that the index covers segment `number` up to `applied`, and that the segment is durable up to `synced`.
     pub(crate) fn cover(&mut self, replica: &Arc<Replica>, number: u32, synced: u64, applied: u64) {
         self.touch(replica).covered.insert(number, (synced, applied));
     }
 
-    /// Applies a record that recovery found.
+    /// Applies a record that recovery read from a segment.
     pub(crate) fn replay(&mut self, replica: &Arc<Replica>, header: &Header) -> Result<(), Error> {
         match header.kind {
             Kind::Put => match self.row_after_superseding(replica, header)? {
@@ -188,7 +192,8 @@ impl<'a> Edit<'a> {
         Ok(before)
     }
 
-    /// Whether the stored attempt at an unfinished block began at or after this chunk, which is then out of date.
+    /// Returns whether the stored attempt at an unfinished block starts at or after this chunk, which makes the chunk
+    /// obsolete.
     fn has_later_pieces(&mut self, header: &Header) -> Result<bool, Error> {
         if self.row(header.block)?.is_none_or(|row| row.is_final) {
             return Ok(false);
@@ -200,7 +205,7 @@ impl<'a> Edit<'a> {
         Ok(first.is_some_and(|place| (place.segment, place.position) >= (header.segment, header.position)))
     }
 
-    /// As [`Edit::put`] where the block may have been deleted meanwhile; false where it was.
+    /// Applies a `Put` like [`Edit::put`], unless the block has been deleted in the meantime. Returns false if it has.
     pub(crate) fn put_unless_deleted(
         &mut self,
         replica: &Arc<Replica>,
@@ -215,7 +220,7 @@ impl<'a> Edit<'a> {
         Ok(true)
     }
 
-    /// A whole block. `before` is its row, which is none, or promises only.
+    /// Applies a `Put` record. `before` is the block's current row, which is absent or contains only a promise.
     pub(crate) fn put(&mut self, replica: &Arc<Replica>, header: &Header, before: Option<BlockRow>) {
         let place = Place { segment: header.segment, position: header.position };
         let row = BlockRow {
@@ -240,7 +245,7 @@ impl<'a> Edit<'a> {
         self.rows.insert(header.block, Some(row));
     }
 
-    /// The same record at another place, which compaction made: the one in the later segment counts.
+    /// Points a block's row to the copy of its record that compaction wrote. The copy in the later segment wins.
     fn move_copy(&mut self, replica: &Arc<Replica>, header: &Header, mut row: BlockRow) {
         let Body::Whole(old) = row.body else { return };
         if old.segment >= header.segment || header.length != row.stored() {
@@ -255,7 +260,8 @@ impl<'a> Edit<'a> {
         self.rows.insert(header.block, Some(row));
     }
 
-    /// Compaction copied a block from `from` to where `header` says; no effect where it is not there any more.
+    /// Records that compaction copied a block from `from` to the location in `header`. Does nothing if the block is no
+    /// longer at `from`.
     pub(crate) fn relocate(&mut self, replica: &Arc<Replica>, header: &Header, from: Place) -> Result<(), Error> {
         if let Some(row) = self.row(header.block)?.filter(|row| row.body == Body::Whole(from)) {
             self.move_copy(replica, header, row);
@@ -263,7 +269,7 @@ impl<'a> Edit<'a> {
         Ok(())
     }
 
-    /// Compaction copied another record that mattered.
+    /// Records that compaction copied a live record without a payload from segment `from`.
     pub(crate) fn relocate_record(&mut self, replica: &Arc<Replica>, header: &Header, from: u32) -> Result<(), Error> {
         if matches!(header.kind, Kind::Tombstone | Kind::Discard) {
             self.touch(replica).add_live(header.segment, RECORD);
@@ -276,7 +282,8 @@ impl<'a> Edit<'a> {
         Ok(())
     }
 
-    /// A chunk that continues the block. False where it does not (it was applied before, or the block was deleted): nothing changes.
+    /// Applies a `Chunk` record. Returns false and leaves the row unchanged if the chunk does not continue the block,
+    /// because it was already applied or the block was deleted.
     pub(crate) fn chunk(&mut self, replica: &Arc<Replica>, header: &Header) -> Result<bool, Error> {
         let before = self.row_after_superseding(replica, header)?;
         if before.is_none() && self.is_deleted(header.block)? {
@@ -303,7 +310,8 @@ impl<'a> Edit<'a> {
         Ok(true)
     }
 
-    /// The end of a block by its writer. False where it is not so: nothing changes.
+    /// Applies a `Finish` record. Returns false and changes nothing if the block is missing, is already final, has a
+    /// different length, or has a higher promised epoch.
     pub(crate) fn finish(&mut self, replica: &Arc<Replica>, header: &Header) -> Result<bool, Error> {
         let Some(row) = self.row(header.block)? else { return Ok(false) };
         if row.is_final || row.length != header.length || row.promised > header.epoch {
@@ -314,7 +322,8 @@ impl<'a> Edit<'a> {
         Ok(true)
     }
 
-    /// The end of a block by a seal: of one that is not final, or of one that is under a lower epoch. False where it is neither.
+    /// Applies a `Seal` record to a block that is unfinished, or final under a lower epoch. Returns false and changes
+    /// nothing if the seal does not apply.
     pub(crate) fn seal(&mut self, replica: &Arc<Replica>, header: &Header) -> Result<bool, Error> {
         let row = match self.row(header.block)? {
             Some(row) => row,
@@ -370,7 +379,7 @@ impl<'a> Edit<'a> {
         self.rows.insert(header.block, Some(row));
     }
 
-    /// A promise for a block that is not final.
+    /// Applies a `Promise` record to a block that is not final.
     pub(crate) fn promise(&mut self, replica: &Arc<Replica>, header: &Header) -> Result<(), Error> {
         let before = self.row(header.block)?;
         if before.is_none() && self.is_deleted(header.block)? {
@@ -391,7 +400,7 @@ impl<'a> Edit<'a> {
         Ok(())
     }
 
-    /// Drops what there is of a block that is not final.
+    /// Applies a `Discard` record, which drops the data of a block that is not final.
     pub(crate) fn discard(&mut self, replica: &Arc<Replica>, header: &Header) -> Result<(), Error> {
         match self.row(header.block)? {
             Some(row) if !row.is_final => {
@@ -402,7 +411,7 @@ impl<'a> Edit<'a> {
         }
     }
 
-    /// Deletes `length` blocks from the header's on, for good.
+    /// Applies a `Tombstone` record, which permanently deletes `header.length` blocks starting at `header.block`.
     pub(crate) fn tombstone(&mut self, replica: &Arc<Replica>, header: &Header) -> Result<(), Error> {
         let (first, count) = (header.block, header.length);
         let mut doomed: BTreeMap<BlockId, Option<BlockRow>> =
@@ -419,7 +428,7 @@ impl<'a> Edit<'a> {
         self.bury(replica, first, count, header.segment)
     }
 
-    /// Adds a deleted range, joined with those it overlaps or touches.
+    /// Adds a deleted range, merging it with overlapping and adjacent ranges.
     fn bury(&mut self, replica: &Arc<Replica>, first: BlockId, count: u32, segment: u32) -> Result<(), Error> {
         let (mut start, mut end) = (first.get(), first.get() + u64::from(count));
         let (low, high) = (first.local().saturating_sub(1), (u64::from(first.local()) + u64::from(count) + 1));
@@ -453,7 +462,8 @@ impl<'a> Edit<'a> {
         Ok(())
     }
 
-    /// Deleted ranges that overlap `count` blocks from `first` on, in order, those of this edit included.
+    /// Returns the deleted ranges that overlap the `count` blocks starting at `first`, in order, including the changes
+    /// of this edit.
     fn tombstones(&self, first: BlockId, count: u32) -> Result<Vec<(BlockId, u32)>, Error> {
         let mut found: BTreeMap<BlockId, u32> = self.index.tombstones(first, count)?.into_iter().collect();
         let end = first.get() + u64::from(count);
@@ -515,7 +525,8 @@ impl<'a> Edit<'a> {
         self.pieces_of.insert(block);
     }
 
-    /// Notes pages to be given back; none where payloads do not begin at pages.
+    /// Schedules the pages of a dead record for hole punching. Does nothing if the segment's payloads are not
+    /// page-aligned.
     fn hole(&mut self, replica: &Arc<Replica>, segment: u32, extent: Extent) {
         let pages = extent.pages();
         let paged = self.touch(replica).paged.get(&segment).copied().unwrap_or(false);
@@ -525,20 +536,20 @@ impl<'a> Edit<'a> {
         }
     }
 
-    /// All that mattered of a segment is elsewhere.
+    /// Sets a segment's live bytes to zero, after all its live records have been copied elsewhere.
     pub(crate) fn forget_live(&mut self, replica: &Arc<Replica>, number: u32) {
         let live = replica.totals.lock().segments.get(&number).map_or(0, |segment| segment.row.live);
         self.touch(replica).add_live(number, -(live as i64));
     }
 
-    /// Forgets holes that were punched.
+    /// Removes the rows of holes that have been punched.
     pub(crate) fn punched(&mut self, holes: &[Hole]) {
         for hole in holes {
             self.batch.delete(HOLES, hole_key(hole.container, hole.segment, hole.start).to_vec());
         }
     }
 
-    /// Forgets a segment whose file goes.
+    /// Removes the row and the holes of a segment whose file is being deleted.
     pub(crate) fn remove_segment(&mut self, replica: &Arc<Replica>, number: u32) {
         self.batch.delete(SEGMENTS, segment_key(replica.id, number).to_vec());
         let start = hole_key(replica.id, number, 0).to_vec();
@@ -547,11 +558,12 @@ impl<'a> Edit<'a> {
         replica.totals.lock().segments.remove(&number);
     }
 
-    /// Puts right what the index says of a final block that is still there; totals were right all the time. False where it is so already.
+    /// Replaces the rows of an existing final block and commits the edit. The totals stay unchanged, because they were
+    /// never wrong. Returns false if the block has no row or its rows are already correct.
     pub(crate) fn mend(mut self, block: BlockId, row: BlockRow, pieces: &[Piece]) -> Result<bool, Error> {
         let Some(before) = self.row(block)? else { return Ok(false) };
         let pieces_before = self.index.pieces(block)?;
-        // Which segment ended it, and what was promised meanwhile, are nobody's concern once it is final.
+        // Once a block is final, differences in `ended_in` and `promised` do not matter, so keep the stored values.
         let row = BlockRow { promised: before.promised.max(row.epoch), ended_in: before.ended_in, ..row };
         if before == row && pieces_before == pieces {
             return Ok(false);
@@ -565,12 +577,14 @@ impl<'a> Edit<'a> {
         Ok(true)
     }
 
-    /// From now on changes of the digest are collected: with what `snapshot` then shows they make it.
+    /// Starts collecting changes to the digest. These changes plus the digest of a snapshot taken now give the full
+    /// digest.
     pub(crate) fn begin_digest(&mut self, replica: &Arc<Replica>) {
         replica.totals.lock().digest_delta = Some(Digest::default());
     }
 
-    /// The digest of what was there at [`Edit::begin_digest`]; those collected since are added.
+    /// Stores the replica's digest: `digest`, which covers the state at [`Edit::begin_digest`], plus the changes since
+    /// then.
     pub(crate) fn end_digest(&mut self, replica: &Arc<Replica>, mut digest: Digest) {
         let mut totals = replica.totals.lock();
         if let Some(delta) = totals.digest_delta.take() {
@@ -581,10 +595,11 @@ impl<'a> Edit<'a> {
         self.touch(replica);
     }
 
-    /// Writes all of it, in one batch.
+    /// Writes all pending changes in one batch.
     ///
     /// # Errors
-    /// `VolumeFailed`: the volume must not be used any more, since totals in memory have changed.
+    /// `VolumeFailed` if the write fails. The volume must not be used afterwards, because the in-memory totals have
+    /// already changed.
     pub(crate) fn commit(mut self) -> Result<(), Error> {
         self.flush()
     }
@@ -649,7 +664,7 @@ impl<'a> Edit<'a> {
     }
 }
 
-/// Whether a cut at `length` falls within a checksum window.
+/// Returns whether truncating a block to `length` splits a checksum window.
 pub(crate) fn cuts_window(length: u64) -> bool {
     !length.is_multiple_of(BYTES_PER_CHECKSUM as u64)
 }

@@ -1,7 +1,8 @@
-//! Reading the index of one volume: which blocks there are and where they lie.
+//! The block index of one disk volume, which lists the blocks and the locations of their records.
 //!
-//! It is derived from the segments and has no write-ahead log of its own: [`edit`] writes rows together with how far
-//! each segment is covered, and recovery applies the rest again. So it may be lost, and is then made anew.
+//! The index is derived from the segments and has no write-ahead log of its own. [`edit`] writes rows together with the
+//! position up to which the index covers each segment, and recovery replays the records after that position. A lost
+//! index can therefore be rebuilt.
 
 mod corruption;
 pub(crate) mod digest;
@@ -27,10 +28,10 @@ use crate::format::row::{
 };
 use crate::types::LocalRange;
 
-/// Between two looks whether an index without space has some again.
+/// Interval between retries of an index write while the disk is full.
 const SPACE_PAUSE: Duration = Duration::from_millis(100);
 
-/// A chunk and where in the block it begins.
+/// A chunk's row and its offset within the block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Piece {
     pub offset: u32,
@@ -43,7 +44,7 @@ impl Piece {
     }
 }
 
-/// Pages to give back.
+/// A range of dead pages in a segment, which hole punching will free.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Hole {
     pub container: ContainerId,
@@ -52,16 +53,16 @@ pub(crate) struct Hole {
     pub length: u64,
 }
 
-/// The index of a volume.
+/// The block index of a disk volume.
 pub(crate) struct Index {
     store: NotingStore,
-    /// Whoever changes rows holds it from reading them to writing them.
+    /// Serializes edits. An edit holds this lock from reading rows until it has written them.
     apply: Mutex<()>,
-    /// Whether its volume has been opened; until then nobody makes room for a change that waits.
+    /// Whether the volume has finished opening. Until then, no thread frees space, so a write must not wait for it.
     serves: AtomicBool,
-    /// Whether a change waits for space.
+    /// Whether a write is waiting for free space.
     waits: AtomicBool,
-    /// The store stops: nobody waits any more.
+    /// Whether the store is shutting down, in which case writes no longer wait for space.
     stopping: AtomicBool,
 }
 
@@ -72,12 +73,12 @@ impl Index {
         Self { store, apply: Mutex::new(()), serves, waits, stopping }
     }
 
-    /// The tables beneath.
+    /// Returns the underlying key-value store.
     pub(crate) fn store(&self) -> &dyn Store {
         &self.store
     }
 
-    /// Whether something of it was found damaged: it has to be made anew.
+    /// Returns whether corruption was detected in the index, which must then be rebuilt.
     pub(crate) fn is_rotten(&self) -> bool {
         self.store.rot.is_found()
     }
@@ -86,7 +87,7 @@ impl Index {
         self.store.rot.note();
         Error::new(
             ErrorCode::VolumeFailed,
-            format!("the block index has an unreadable row in table `{}`: key {key:02x?}", table.0),
+            format!("the block index has a corrupt row in table `{}` at key {key:02x?}", table.0),
         )
     }
 
@@ -105,21 +106,25 @@ impl Index {
         block_of(key).zip(count).ok_or_else(|| self.unreadable(TOMBSTONES, key))
     }
 
-    /// Begins a change; others wait until it is committed or dropped.
+    /// Starts an edit. Other edits block until this one is committed or dropped.
     pub(crate) fn edit(&self) -> Edit<'_> {
         Edit::new(self, self.apply.lock())
     }
 
-    /// Looks at something that changes with the rows; `None` while a change is under way, of which either may lack a part.
+    /// Calls `read` to read state that changes together with the rows. Returns `None` while an edit is in progress,
+    /// because the rows and that state may then be inconsistent.
     pub(crate) fn settled<T>(&self, look: impl FnOnce() -> T) -> Option<T> {
         self.apply.try_lock().map(|_turn| look())
     }
 
-    /// Writes rows of records that are in segments already, so that it must be done: where a flush met a full disk, RocksDB takes no more rows until it found
-    /// that there is space again. It is waited for that, however long it takes: meanwhile blocks are read.
+    /// Writes a batch of rows, blocking for as long as the disk is full.
+    ///
+    /// The records of these rows are already in the segments, so the write cannot be abandoned. After a flush has hit a
+    /// full disk, RocksDB rejects writes until it detects free space again. Reads continue in the meantime.
     ///
     /// # Errors
-    /// `VolumeFailed`, also where the store stops before there is space; `DiskFull` before [`Index::serve`].
+    /// `VolumeFailed` if the write fails or the store shuts down while the disk is full. `DiskFull` only before
+    /// [`Index::start_serving`].
     pub(crate) fn write(&self, batch: &Batch) -> Result<(), Error> {
         loop {
             let written = self.store.write(batch).map_err(failed);
@@ -128,13 +133,14 @@ impl Index {
                 return written;
             }
             if is_full && self.stopping.load(Ordering::Relaxed) {
-                let text = "the disk was full until the end; the next start reads from the segments what the block index could not take";
+                let text = "failed to update the block index because the disk was still full at shutdown; \
+                            the next startup recovers the missing rows from the segments";
                 return Err(Error::new(ErrorCode::VolumeFailed, text));
             }
             if self.waits.swap(is_full, Ordering::Relaxed) != is_full {
                 match is_full {
-                    true => tracing::warn!("the disk is full: changes wait until the block index can take them"),
-                    false => tracing::info!("the block index takes changes again"),
+                    true => tracing::warn!("disk full; block index updates are blocked until space is freed"),
+                    false => tracing::info!("disk space is available again; block index updates resumed"),
                 }
             }
             if !is_full {
@@ -144,17 +150,17 @@ impl Index {
         }
     }
 
-    /// Whether a change waits for space: then the disk does not hang.
+    /// Returns whether a write is waiting for free space. Such a delay does not mean that the disk is hung.
     pub(crate) fn waits_for_space(&self) -> bool {
         self.waits.load(Ordering::Relaxed)
     }
 
-    /// Changes wait for space from now on.
+    /// Makes later writes wait for free space instead of failing with `DiskFull`.
     pub(crate) fn serve(&self) {
         self.serves.store(true, Ordering::Relaxed);
     }
 
-    /// Nobody waits for space any more.
+    /// Makes writes stop waiting for free space, so that the store can shut down.
     pub(crate) fn stop(&self) {
         self.stopping.store(true, Ordering::Relaxed);
     }
@@ -168,14 +174,14 @@ impl Index {
         view.scan(table, Bound::Included(start), Bound::Excluded(end), Direction::Forward).map_err(failed)
     }
 
-    /// A block's row.
+    /// Returns the row of a block.
     pub(crate) fn block(&self, block: BlockId) -> Result<Option<BlockRow>, Error> {
         self.get(BLOCKS, &block_key(block), BlockRow::decode)
     }
 
-    /// Rows of `count` blocks from `first` on.
+    /// Returns the existing rows of the `count` blocks starting at `first`.
     pub(crate) fn blocks(&self, first: BlockId, count: u32) -> Result<Vec<(BlockId, BlockRow)>, Error> {
-        // A scan costs as much as a few lookups.
+        // A scan costs as much as a few point lookups.
         if count <= 4 {
             let ids = (0..u64::from(count)).filter_map(|i| BlockId::new(first.get() + i));
             return ids.filter_map(|id| Some(self.block(id).transpose()?.map(|row| (id, row)))).collect();
@@ -184,7 +190,7 @@ impl Index {
         self.scan(&self.store, BLOCKS, &start, &end)?.map(|row| self.block_row(&row.map_err(failed)?)).collect()
     }
 
-    /// At most `limit` final blocks of a container from local number `first` on, in order.
+    /// Returns up to `limit` final blocks of a container in order, starting at local number `first`.
     pub(crate) fn final_blocks(
         &self,
         container: ContainerId,
@@ -212,13 +218,14 @@ impl Index {
         Ok(())
     }
 
-    /// The chunks of a block, in order.
+    /// Returns the chunks of a block in order.
     pub(crate) fn pieces(&self, block: BlockId) -> Result<Vec<Piece>, Error> {
         let (first, end) = block_span(block, 1);
         self.scan(&self.store, PIECES, &first, &end)?.map(|row| self.piece_row(&row.map_err(failed)?)).collect()
     }
 
-    /// The chunks that hold the bytes `from..=last` of a block, last first. No others are looked at: a block has hundreds.
+    /// Returns the chunks that contain bytes `from..=last` of a block, in reverse order. Reads no other rows, because a
+    /// block can have hundreds of chunks.
     pub(crate) fn pieces_back(&self, block: BlockId, from: u64, last: u64) -> Result<Vec<Piece>, Error> {
         let (first, _) = block_span(block, 1);
         let last = piece_key(block, u32::try_from(last).unwrap_or(u32::MAX));
@@ -235,17 +242,18 @@ impl Index {
         Ok(pieces)
     }
 
-    /// The chunk that holds byte `at` of a block.
+    /// Returns the chunk that contains byte `at` of a block.
     pub(crate) fn piece_at(&self, block: BlockId, at: u64) -> Result<Option<Piece>, Error> {
         Ok(self.pieces_back(block, at, at)?.pop())
     }
 
-    /// Whether a block was deleted.
+    /// Returns whether a block has a tombstone.
     pub(crate) fn is_deleted(&self, block: BlockId) -> Result<bool, Error> {
         Ok(!self.tombstones(block, 1)?.is_empty())
     }
 
-    /// Deleted ranges that overlap `count` blocks from `first` on, in order, each as first block and count.
+    /// Returns the deleted ranges that overlap the `count` blocks starting at `first`, in order, as (first block,
+    /// count).
     pub(crate) fn tombstones(&self, first: BlockId, count: u32) -> Result<Vec<(BlockId, u32)>, Error> {
         let (span, _) = container_span(first.container());
         let (_, end) = block_span(first, count);
@@ -280,7 +288,7 @@ impl Index {
         Ok(())
     }
 
-    /// All deleted ranges of a container.
+    /// Returns all deleted ranges of a container.
     pub(crate) fn deleted(&self, container: ContainerId) -> Result<Vec<LocalRange>, Error> {
         let mut deleted = Vec::new();
         let visit = |first: BlockId, count| deleted.push(LocalRange { first: first.local(), count });
@@ -288,7 +296,7 @@ impl Index {
         Ok(deleted)
     }
 
-    /// Blocks of a container that are neither finished nor sealed.
+    /// Returns the blocks of a container that are neither finished nor sealed.
     pub(crate) fn unfinished(&self, container: ContainerId) -> Result<Vec<BlockId>, Error> {
         let (start, end) = container_span(container);
         self.scan(&self.store, UNFINISHED, &start, &end)?
@@ -299,7 +307,7 @@ impl Index {
             .collect()
     }
 
-    /// Segments of a container.
+    /// Returns the numbers and rows of a container's segments.
     pub(crate) fn segments(&self, container: ContainerId) -> Result<Vec<(u32, SegmentRow)>, Error> {
         let end = container_key(container).iter().copied().chain([0xff; 5]).collect::<Vec<u8>>();
         self.scan(&self.store, SEGMENTS, &segment_key(container, 0), &end)?
@@ -311,12 +319,12 @@ impl Index {
             .collect()
     }
 
-    /// Totals of a container.
+    /// Returns the totals of a container.
     pub(crate) fn counts(&self, container: ContainerId) -> Result<Option<CountsRow>, Error> {
         self.get(COUNTS, &container_key(container), CountsRow::decode)
     }
 
-    /// Pages to give back, `limit` at most, of other containers than `held`.
+    /// Returns up to `limit` holes that await punching, skipping the container `excluded`.
     pub(crate) fn holes(&self, held: Option<ContainerId>, limit: usize) -> Result<Vec<Hole>, Error> {
         let rows = self.store.scan(HOLES, Bound::Unbounded, Bound::Unbounded, Direction::Forward).map_err(failed)?;
         let holes = rows.map(|row| {
@@ -331,9 +339,10 @@ impl Index {
     }
 }
 
-/// The store beneath failed; what that means for the volume is decided where it is met.
+/// Converts an error of the key-value store to `DiskFull` or `VolumeFailed`. The caller decides whether to take the
+/// volume out of use.
 pub(crate) fn failed(error: ozone_kvstore::Error) -> Error {
     let is_full = matches!(&error, ozone_kvstore::Error::Io { source, .. } if is_full(source));
     let code = if is_full { ErrorCode::DiskFull } else { ErrorCode::VolumeFailed };
-    Error::new(code, format!("the block index failed: {error}"))
+    Error::new(code, format!("failed to access the block index: {error}"))
 }

@@ -1,4 +1,4 @@
-//! One block's rows in the index, made anew from its records.
+//! Rebuilds the index rows of one block from its records.
 
 use std::sync::Arc;
 
@@ -14,16 +14,19 @@ use crate::replica_state::Replica;
 use crate::segment::scan::{Expected, scan};
 use crate::volume::DiskVolume;
 
-/// Has the index say of a final block of a closed replica what its records say. False where it does, or where there is nothing to say it by: then the records are damaged.
-/// Nobody moves records meanwhile.
+/// Rebuilds the index rows of a final block in a closed replica from the block's records. The caller must ensure that
+/// no records move in the meantime.
+///
+/// Returns false if the rows already match the records, or if the records do not form a final block. In both cases, any
+/// corruption is in the records.
 ///
 /// # Errors
-/// `VolumeFailed`.
+/// `VolumeFailed` if the disk or the index fails.
 pub(crate) fn mend(volume: &DiskVolume, replica: &Replica, block: BlockId) -> Result<bool, Error> {
-    // The block's rows alone, as if nothing else had ever been here.
+    // Replay only this block's records into an empty, temporary index.
     let aside = Index::new(Arc::new(MemStore::new(volume.disk.clone(), TABLES)));
     let copy = Arc::new(replica.copy_on(volume.number, replica.dir.clone()));
-    // What has nothing live was written again elsewhere.
+    // Skip segments without live bytes, because compaction has rewritten their records elsewhere.
     let mut segments = replica.totals.lock().segments.clone();
     segments.retain(|_, segment| segment.row.live > 0);
     copy.totals.lock().segments.clone_from(&segments);
@@ -37,7 +40,7 @@ pub(crate) fn mend(volume: &DiskVolume, replica: &Replica, block: BlockId) -> Re
         let failed = |error| volume.access_error("read a segment", &error);
         let file = volume.files.get(replica, number, segment.paged).map_err(failed)?;
         let expected = Expected { container: replica.id, segment: number, paged: segment.paged };
-        // Payload is looked at by who asked.
+        // Skip payload verification, which is left to the caller.
         let found = scan::<std::io::Error>(&*file, expected, 0, |_| Ok(true)).map_err(failed)?;
         for header in found.records.into_iter().filter(is_of_block) {
             if header.kind.has_payload() {

@@ -1,11 +1,14 @@
-//! Opening the replicas of a volume: what a crash left is made whole, and the index is brought up to the segments.
+//! Opens the replicas of a disk volume, repairs the effects of a crash, and brings the index up to date with the
+//! segments.
 //!
-//! Per replica
-//! 1. Each segment is scanned from where the index covers it; torn tails are cut off, and the segment is made durable and ended. Nothing is appended to it again.
-//! 2. Where the index covers more than a segment holds (a power failure took what nobody was promised), or is absent, the replica's rows are made anew
-//!    from all its segments.
-//! 3. Records are applied in an order that does not depend on which lane wrote them: data by segment, then ends by epoch, then discards, then tombstones.
-//! 4. Damage quarantines the replica, never the volume.
+//! For each replica:
+//! 1. Recovery scans each segment from the position that the index covers, truncates a torn tail, syncs the segment and
+//!    ends it. The segment is never appended to again.
+//! 2. If the index is missing or covers more than a segment contains, recovery rebuilds the replica's rows from all its
+//!    segments. The index can be ahead after a power failure lost writes that were never acknowledged as durable.
+//! 3. Recovery applies the records in an order that does not depend on which writer thread wrote them: data by segment,
+//!    then finishes, seals and promises by epoch, then discards, then tombstones.
+//! 4. Corruption quarantines the replica but never fails the volume.
 
 mod index_repair;
 mod replay;
@@ -27,10 +30,11 @@ use crate::index::failed;
 use crate::replica_state::{Replica, parse_segment_name};
 use crate::volume::{DiskVolume, REMOVED};
 
-/// Opens all replicas of a volume.
+/// Opens and recovers all replicas of a volume.
 ///
 /// # Errors
-/// `VolumeFailed`: the disk fails, or the index does. `DiskFull`: the volume can be opened anew once it has room.
+/// `VolumeFailed` if the disk or the index fails. `DiskFull` if space runs out; the caller can reopen the volume after
+/// freeing space.
 pub(crate) fn open_replicas(volume: &DiskVolume, now_ms: u64) -> Result<Vec<Arc<Replica>>, Error> {
     let mut replicas = Vec::new();
     let mut here = BTreeSet::new();
@@ -38,32 +42,33 @@ pub(crate) fn open_replicas(volume: &DiskVolume, now_ms: u64) -> Result<Vec<Arc<
     for name in volume.disk.list(&volume.containers()).map_err(|error| io("list replicas", error))? {
         let dir = volume.containers().join(&name);
         if let Some(id) = name.strip_prefix(REMOVED).and_then(DiskVolume::parse_container_dir) {
-            // A crash while it was removed.
+            // A crash interrupted the removal of this replica.
             remove(volume, id, &dir)?;
             continue;
         }
         let Some(id) = DiskVolume::parse_container_dir(&name) else {
-            tracing::warn!(path = %dir.display(), "not the folder of a replica; left alone");
+            tracing::warn!(path = %dir.display(), "ignoring an entry that is not a replica directory");
             continue;
         };
-        let names = volume.disk.list(&dir).map_err(|error| io("list a replica", error))?;
+        let names = volume.disk.list(&dir).map_err(|error| io("list a replica's files", error))?;
         let files: BTreeMap<u32, bool> = names.iter().filter_map(|name| parse_segment_name(name)).collect();
         let manifest = match Manifest::load(&*volume.disk, &dir) {
             Ok(Some(manifest)) if manifest.container() == Some(id) => manifest,
             Ok(None) if files.is_empty() => {
-                // A crash while it was made: nothing was written to it.
+                // A crash interrupted the creation of this replica, before any data was written.
                 volume.disk.remove_dir_all(&dir).map_err(|error| io("remove an empty replica", error))?;
                 continue;
             }
-            Ok(_) => lost_manifest(volume, id, "its manifest is missing or another's")?,
+            Ok(_) => lost_manifest(volume, id, "the manifest is missing or belongs to another container")?,
             Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
-                lost_manifest(volume, id, "its manifest is damaged")?
+                lost_manifest(volume, id, "the manifest is corrupt")?
             }
-            Err(error) if is_unreadable(&error) => lost_manifest(volume, id, "its manifest cannot be read")?,
+            Err(error) if is_unreadable(&error) => lost_manifest(volume, id, "the manifest is unreadable")?,
             Err(error) => return Err(io("read a manifest", error)),
         };
         if manifest.importing {
-            // ORDER: remembered before it is gone, or a late writer would begin another.
+            // ORDER: record the removal before renaming the directory. Otherwise a late write could create a new
+            // replica.
             let gone = volume.removed_dir(id);
             let renamed = volume.removed.add(id, now_ms).and_then(|()| volume.disk.rename(&dir, &gone));
             let renamed = renamed.and_then(|()| volume.disk.sync_dir(&volume.containers()));
@@ -79,22 +84,22 @@ pub(crate) fn open_replicas(volume: &DiskVolume, now_ms: u64) -> Result<Vec<Arc<
     Ok(replicas)
 }
 
-/// Removes what a crash left of a replica that is worth nothing.
+/// Deletes the index rows and files of a discarded replica that a crash left behind.
 fn remove(volume: &DiskVolume, id: ContainerId, dir: &Path) -> Result<(), Error> {
     forget_rows(volume, id)?;
     let removed = volume.disk.remove_dir_all(dir);
     removed.map_err(|error| volume.write_error("remove a replica", &error))
 }
 
-/// Writes one that says so.
+/// Quarantines a replica whose manifest is unusable, by writing a new manifest that records the reason.
 fn lost_manifest(volume: &DiskVolume, id: ContainerId, why: &str) -> Result<Manifest, Error> {
-    tracing::error!(container = %id, why, "a replica is quarantined");
+    tracing::error!(container = %id, why, "quarantined a replica without a usable manifest");
     let manifest = Manifest { container: id.get(), unhealthy: why.to_owned(), ..Manifest::default() };
     let saved = manifest.save(&*volume.disk, &volume.container_dir(id));
     saved.map(|()| manifest).map_err(|error| volume.write_error("quarantine a replica", &error))
 }
 
-/// Rows of replicas whose folder is gone.
+/// Deletes the index rows of replicas whose directory no longer exists.
 fn forget_others(volume: &DiskVolume, here: &BTreeSet<ContainerId>) -> Result<(), Error> {
     let store = volume.index.store();
     let rows = store
@@ -107,7 +112,11 @@ fn forget_others(volume: &DiskVolume, here: &BTreeSet<ContainerId>) -> Result<()
         gone.extend(id.filter(|id| !here.contains(id)));
     }
     for id in gone {
-        tracing::error!(container = %id, volume = %volume.path.display(), "the folder of a replica is gone; the replica is lost to this node");
+        tracing::error!(
+            container = %id,
+            volume = %volume.path.display(),
+            "replica directory not found; this datanode has lost the replica"
+        );
         forget_rows(volume, id)?;
     }
     Ok(())

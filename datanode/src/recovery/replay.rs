@@ -1,4 +1,4 @@
-//! One replica: from its files to its state in memory, with the index brought up to them.
+//! Recovers one replica: builds its in-memory state from its files, and replays their records into the index.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -19,10 +19,10 @@ use crate::segment::scan::{Expected, Scan, is_ended, scan};
 use crate::segment::write_end;
 use crate::volume::DiskVolume;
 
-/// Changes written to the index at a time.
+/// Number of pending changes at which recovery commits an edit.
 const STEP: usize = 4096;
 
-/// Removes all rows of a container.
+/// Deletes all index rows of a container.
 pub(crate) fn forget_rows(volume: &DiskVolume, id: ContainerId) -> Result<(), Error> {
     let mut batch = Batch::new();
     for (table, start, end) in container_rows(id) {
@@ -31,7 +31,7 @@ pub(crate) fn forget_rows(volume: &DiskVolume, id: ContainerId) -> Result<(), Er
     volume.index.store().write(&batch).map_err(failed)
 }
 
-/// Opens a replica whose segments are `files` (number, and whether of the bulk lane).
+/// Opens and recovers a replica. `files` maps the number of each segment file to whether it is a bulk segment.
 pub(super) fn open_replica(
     volume: &DiskVolume,
     id: ContainerId,
@@ -44,11 +44,11 @@ pub(super) fn open_replica(
     let mut recovery =
         Recovery { volume, replica: &replica, manifest, files, damage: Vec::new(), ends: Ends::default() };
     if !recovery.run()? {
-        tracing::warn!(container = %id, "the index was ahead of the segments; the replica's rows are made anew");
+        tracing::warn!(container = %id, "block index is ahead of the segments; rebuilding the replica's rows");
         forget_rows(volume, id)?;
         (recovery.damage, recovery.ends) = (Vec::new(), Ends::default());
         if !recovery.run()? {
-            return Err(volume.error(format_args!("container {id}: its segments change while they are read")));
+            return Err(volume.error(format_args!("segments of container {id} changed during recovery")));
         }
     }
     recovery.check_missing()?;
@@ -84,9 +84,10 @@ fn counts(volume: &DiskVolume, id: ContainerId) -> Result<CountsRow, Error> {
     Ok(counts)
 }
 
-/// Records that end or drop blocks, applied once all data is.
+/// Records that finalize or drop blocks. Recovery applies them after all data records.
 #[derive(Default)]
 pub(super) struct Ends {
+    /// `Finish`, `Seal` and `Promise` records.
     ends: Vec<Header>,
     discards: Vec<Header>,
     tombstones: Vec<Header>,
@@ -102,7 +103,7 @@ impl Ends {
         }
     }
 
-    /// Blocks dropped by these.
+    /// Returns the blocks that these records discard or delete.
     fn dead(&self) -> Dead {
         let range = |header: &Header| (header.block.get(), header.block.get() + u64::from(header.length));
         Dead {
@@ -112,7 +113,7 @@ impl Ends {
     }
 
     pub(super) fn in_order(&mut self) -> impl Iterator<Item = Header> {
-        // Stable: of one epoch, in the order written.
+        // The sort is stable, so records of the same epoch stay in write order.
         self.ends.sort_by_key(|header| header.epoch);
         let Self { ends, discards, tombstones } = std::mem::take(self);
         ends.into_iter().chain(discards).chain(tombstones)
@@ -134,25 +135,25 @@ impl Dead {
 struct Recovery<'a> {
     volume: &'a DiskVolume,
     replica: &'a Arc<Replica>,
-    /// As it is on disk.
+    /// The manifest as stored on disk.
     manifest: Manifest,
-    /// Those that are there.
+    /// The segment files that exist, by number, and whether each is a bulk segment.
     files: BTreeMap<u32, bool>,
     damage: Vec<String>,
     ends: Ends,
 }
 
-/// A file that cannot be read takes the volume out; both kinds of errors end up as that.
+/// An error that aborts a segment scan. Both I/O errors and index errors take the volume out of use.
 struct Stop(Error);
 
 impl From<std::io::Error> for Stop {
     fn from(error: std::io::Error) -> Self {
-        Self(Error::new(ozone_common::ErrorCode::VolumeFailed, format!("scan a segment: {error}")))
+        Self(Error::new(ozone_common::ErrorCode::VolumeFailed, format!("failed to scan a segment: {error}")))
     }
 }
 
 impl Recovery<'_> {
-    /// False where the index covers more than there is.
+    /// Replays all segments. Returns false if the index covers more than a segment contains.
     fn run(&mut self) -> Result<bool, Error> {
         let index = &self.volume.index;
         let id = self.replica.id;
@@ -170,7 +171,8 @@ impl Recovery<'_> {
             }
         }
         let mut covered = Vec::new();
-        // Tombstones lie in the small lane's segments, and tell which pages of the bulk lane's may be gone.
+        // Scan the small-record segments first, because their tombstones show which pages of the bulk segments may have
+        // been punched.
         for paged in [false, true] {
             let of_lane = self.files.iter().filter(|(_, lane)| **lane == paged);
             for number in of_lane.map(|(number, _)| *number).collect::<Vec<_>>() {
@@ -192,14 +194,20 @@ impl Recovery<'_> {
         Ok(true)
     }
 
-    /// Writes down the damage found so far, unless as bad is known.
+    /// Records the corruption found so far in the manifest, unless the manifest already marks the index as incomplete.
     ///
-    /// ORDER: before the index passes over what is damaged or missing, or a start that is begun anew would find a sound replica.
+    /// ORDER: call this before the index advances past corrupt or missing data. Otherwise, a restarted recovery would
+    /// consider the replica healthy.
     fn quarantine(&mut self) -> Result<(), Error> {
         let is_news = self.manifest.damage().is_none_or(|known| known.lists_all);
         let Some(first) = self.damage.first().filter(|_| is_news) else { return Ok(()) };
         for what in &self.damage {
-            tracing::error!(container = %self.replica.id, volume = %self.volume.path.display(), what, "a replica is damaged and quarantined");
+            tracing::error!(
+                container = %self.replica.id,
+                volume = %self.volume.path.display(),
+                what,
+                "quarantined a corrupt replica"
+            );
         }
         let Damage { why, lists_all } = Damage::of_index(first.clone());
         (self.manifest.unhealthy, self.manifest.lists_all) = (why, lists_all);
@@ -207,7 +215,8 @@ impl Recovery<'_> {
         saved.map_err(|error| self.volume.write_error("quarantine a replica", &error))
     }
 
-    /// Scans one segment, makes it durable and applies its data. Where it ends; `None` where the index covers more.
+    /// Scans one segment, makes it durable and applies its data records. Returns the segment's end position, or `None`
+    /// if the index covers more than the segment contains.
     fn segment(&mut self, number: u32, paged: bool, row: SegmentRow) -> Result<Option<u64>, Error> {
         let (volume, replica) = (self.volume, self.replica);
         let io = |attempted: &str, error: std::io::Error| volume.write_error(attempted, &error);
@@ -217,12 +226,12 @@ impl Recovery<'_> {
         let dead = self.ends.dead();
         let is_dead = |block| Ok(dead.contains(block) || volume.index.is_deleted(block).map_err(Stop)?);
         let found = scan(&*file, expected, row.synced, is_dead).map_err(|Stop(error)| {
-            volume.error(format_args!("segment {number} of container {}: {error}", replica.id))
+            volume.error(format_args!("failed to recover segment {number} of container {}: {error}", replica.id))
         })?;
         if found.is_unreadable {
-            // As it is, and the rest of the disk with it.
+            // Leave the segment unchanged, and keep the rest of the volume in use.
             self.damage.extend(found.damage);
-            volume.took(file.allocated().map_err(|error| io("size of a segment", error))?);
+            volume.took(file.allocated().map_err(|error| io("get the size of a segment", error))?);
             self.take(found.records)?;
             return Ok(Some(found.valid_end.max(row.applied)));
         }
@@ -230,42 +239,51 @@ impl Recovery<'_> {
             if row.synced < row.applied {
                 return Ok(None);
             }
-            self.damage.push(format!("segment {number} ends at {}, {} bytes were durable", found.length, row.applied));
+            self.damage.push(format!("segment {number} has {} bytes, but {} were durable", found.length, row.applied));
         }
         let nothing = found.records.iter().all(|header| header.kind == Kind::Fill) && row == SegmentRow::default();
         if nothing && found.damage.is_empty() {
-            // A crash while it was made.
+            // A crash interrupted the creation of this segment.
             volume.disk.remove_file(&path).map_err(|error| io("remove an empty segment", error))?;
             replica.totals.lock().segments.remove(&number);
             self.files.remove(&number);
             return Ok(Some(0));
         }
         let end = self.end(&*file, expected, &found, row)?;
-        volume.took(file.allocated().map_err(|error| io("size of a segment", error))?);
+        volume.took(file.allocated().map_err(|error| io("get the size of a segment", error))?);
         self.damage.extend(found.damage);
         if !found.records.is_empty() {
-            tracing::info!(container = %replica.id, segment = number, records = found.records.len(), from = row.synced, end, "records of a segment are applied to the index");
+            tracing::info!(
+                container = %replica.id,
+                segment = number,
+                records = found.records.len(),
+                from = row.synced,
+                end,
+                "replaying segment records into the block index"
+            );
         }
         self.take(found.records)?;
         Ok(Some(end))
     }
 
-    /// Applies data at once, and keeps the rest for when all data is.
+    /// Applies data records immediately, and defers the other records until all data has been applied.
     fn take(&mut self, records: Vec<Header>) -> Result<(), Error> {
         let (data, ends): (Vec<_>, Vec<_>) = records.into_iter().partition(|header| header.kind.has_payload());
         ends.into_iter().for_each(|header| self.ends.add(header));
         self.apply(data)
     }
 
-    /// Cuts the torn tail off, makes the rest durable, and ends it.
+    /// Truncates a torn tail, syncs the segment and appends an `End` record. Returns the segment's end position.
     fn end(&self, file: &dyn DiskFile, expected: Expected, found: &Scan, row: SegmentRow) -> Result<u64, Error> {
         let volume = self.volume;
-        // One that failed is never taken for a full disk and tried again: the next would succeed without the pages that this one dropped.
+        // Hide the error kind, so that a failed sync is never treated as a full disk and retried. A second sync would
+        // succeed without the dirty pages that the first one dropped.
         let sync = || file.sync_data().map_err(std::io::Error::other);
         let make = || -> std::io::Result<u64> {
             let covered = found.records.is_empty() && found.valid_end == row.applied && found.length == row.applied;
             if found.ended {
-                // It may have been written just before a kill, and the index is about to say that it is durable.
+                // The `End` record may have been written just before the process was killed, and the index is about to
+                // record it as durable.
                 sync()?;
                 return Ok(found.valid_end);
             }
@@ -274,16 +292,21 @@ impl Recovery<'_> {
             }
             let end = found.valid_end.max(SEGMENT_HEAD_BYTES);
             if found.length > end {
-                tracing::warn!(container = %expected.container, segment = expected.segment, bytes = found.length - end, "a torn tail is cut off");
+                tracing::warn!(
+                    container = %expected.container,
+                    segment = expected.segment,
+                    bytes = found.length - end,
+                    "truncating the torn tail of a segment"
+                );
                 file.set_len(end)?;
             }
             sync()?;
             write_end(file, expected.container, expected.segment, end)
         };
         let end = make().map_err(|error| volume.write_error(&format!("end segment {}", expected.segment), &error))?;
-        // Names of segments that a crash left unsynced.
+        // A crash may have left the segment's directory entry unsynced.
         let dir = volume.disk.sync_dir(&self.replica.dir);
-        dir.map_err(|error| volume.write_error("sync a replica's folder", &error))?;
+        dir.map_err(|error| volume.write_error("sync a replica's directory", &error))?;
         Ok(end)
     }
 
@@ -299,7 +322,8 @@ impl Recovery<'_> {
         edit.commit()
     }
 
-    /// Segments that should be there: of the index where they matter, of the manifest in any case.
+    /// Quarantines the replica if a segment is missing or too short. Checks the index's segments that have live bytes,
+    /// and all segments in the manifest.
     fn check_missing(&mut self) -> Result<(), Error> {
         let segments = self.replica.totals.lock().segments.clone();
         let missing: Vec<_> = segments.iter().filter(|(number, _)| !self.files.contains_key(number)).collect();
@@ -310,10 +334,10 @@ impl Recovery<'_> {
             match segments.get(&closed.number) {
                 Some(segment) if segment.row.applied >= closed.length => {}
                 Some(segment) => self.damage.push(format!(
-                    "segment {} ends at {}, {} bytes were there at the close",
+                    "segment {} has {} bytes, but had {} when the replica closed",
                     closed.number, segment.row.applied, closed.length
                 )),
-                None => self.damage.push(format!("segment {} of the close is missing", closed.number)),
+                None => self.damage.push(format!("segment {}, listed in the manifest, is missing", closed.number)),
             }
         }
         self.quarantine()?;

@@ -1,4 +1,5 @@
-//! What the SCM has not been told yet. Bounded by the number of containers, and of corrupt blocks by a limit.
+//! Changes that have not yet been reported to the SCM. Memory use is bounded by the number of containers and by
+//! [`CORRUPT_MAX`].
 
 use std::collections::BTreeSet;
 
@@ -8,10 +9,11 @@ use tokio::sync::Notify;
 
 use crate::types::CorruptBlock;
 
-/// LIMIT: corrupt blocks not yet told; beyond it their replicas' state alone tells.
+/// LIMIT: maximum number of unreported corrupt blocks. Beyond it, the SCM learns of corruption only from the replica's
+/// state.
 const CORRUPT_MAX: usize = 1024;
 
-/// What changed.
+/// The replicas, corrupt blocks and volume changes to include in the next report.
 #[derive(Default, Debug)]
 pub(crate) struct Pending {
     pub containers: BTreeSet<ContainerId>,
@@ -19,7 +21,7 @@ pub(crate) struct Pending {
     pub volumes: bool,
 }
 
-/// See the module.
+/// Collects unreported changes and wakes the task that reports them.
 #[derive(Default)]
 pub(crate) struct ChangeLog {
     pending: Mutex<Pending>,
@@ -27,14 +29,14 @@ pub(crate) struct ChangeLog {
 }
 
 impl ChangeLog {
-    /// A replica changed.
+    /// Records that a replica changed.
     pub(crate) fn replica(&self, container: ContainerId) {
         if self.pending.lock().containers.insert(container) {
             self.notify.notify_one();
         }
     }
 
-    /// A block is damaged.
+    /// Records a corrupt block.
     pub(crate) fn corrupt(&self, corrupt: CorruptBlock) {
         let mut pending = self.pending.lock();
         if pending.corrupt.len() < CORRUPT_MAX && !pending.corrupt.contains(&corrupt) {
@@ -44,7 +46,7 @@ impl ChangeLog {
         self.notify.notify_one();
     }
 
-    /// A volume failed, and with it these replicas.
+    /// Records that a disk volume failed and that its replicas are lost.
     pub(crate) fn volume(&self, replicas: impl Iterator<Item = ContainerId>) {
         let mut pending = self.pending.lock();
         pending.volumes = true;
@@ -53,12 +55,12 @@ impl ChangeLog {
         self.notify.notify_one();
     }
 
-    /// Takes all.
+    /// Returns and clears all pending changes.
     pub(crate) fn take(&self) -> Pending {
         std::mem::take(&mut self.pending.lock())
     }
 
-    /// Returns once something may have changed. cancel-safe.
+    /// Waits until there may be new changes. This method is cancel-safe.
     pub(crate) async fn changed(&self) {
         self.notify.notified().await;
     }

@@ -1,12 +1,14 @@
-//! Closing a replica.
+//! Closes a replica.
 //!
 //! ```text
-//!  Closing, nothing in flight, no block that a writer may come back for
-//!    ─▶ Finishing: no writer gets through any more
-//!    ─▶ small lane: discards what is unfinished ─▶ bulk lane: ends its segment ─▶ small lane: ends its segment
-//!    ─▶ digest from a snapshot of the index ─▶ manifest ─▶ Closed
+//!  Closing, with no job in flight and no open block that a client may still finish or seal
+//!    ─▶ Finishing: all writes are rejected
+//!    ─▶ the small-record writer thread discards unfinished blocks
+//!    ─▶ the bulk writer thread ends its segment ─▶ the small-record writer thread ends its segment
+//!    ─▶ compute the digest from a snapshot of the index ─▶ write the manifest ─▶ Closed
 //! ```
-//! A step that fails for want of space sends it back to Closing, and it is tried again. After a crash in between it is Closing again.
+//! If a step fails because the disk is full, the replica returns to Closing and the close is retried. After a crash
+//! during these steps, the replica is also Closing again.
 
 use std::sync::Arc;
 
@@ -19,26 +21,31 @@ use crate::replica_state::{Leaving, Phase, Replica, WriterState};
 use crate::volume::DiskVolume;
 use crate::volume::write_queue::{Done, Job, Refused};
 
-/// A writer that is there is given so many times as long: it may wait for its own client, which over S3 may pause for a minute.
+/// Multiplier of the grace period for a client that is still connected. The client may be a gateway that waits for an
+/// S3 client, which can pause for a minute.
 const PATIENCE: u64 = 3;
 
-/// What a look at a closing replica found.
+/// The result of an attempt to close a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Look {
-    /// It is under way, or there is nothing to do.
+    /// The close has started, or there is nothing to do.
     Done,
-    /// Someone may still finish or seal a block.
+    /// The close must be retried, for example because a client may still finish or seal a block.
     Later,
 }
 
-/// Begins to close a replica, where nothing stands against it.
+/// Starts closing a replica, unless jobs are in flight or an open block is within its grace period.
 pub(crate) fn try_close(shared: &Arc<Shared>, replica: &Arc<Replica>) -> Look {
     let volume = match shared.volume_of(replica) {
         Ok(volume) => volume.clone(),
         Err(_) => return Look::Done,
     };
     if let Err(error) = shared.make(&volume, replica) {
-        tracing::warn!(container = %replica.id, %error, "a replica cannot be made to be closed; it is tried again");
+        tracing::warn!(
+            container = %replica.id,
+            %error,
+            "failed to create a replica on disk in order to close it; will retry"
+        );
         return Look::Later;
     }
     let unfinished = match volume.index.unfinished(replica.id) {
@@ -52,7 +59,7 @@ pub(crate) fn try_close(shared: &Arc<Shared>, replica: &Arc<Replica>) -> Look {
     let grace = shared.options.seal_grace_ms;
     {
         let mut state = replica.state.lock();
-        // One that leaves has its segments ended already, and no folder soon.
+        // A replica that is being removed has its segments ended by the removal, and is about to lose its directory.
         if state.phase != (Phase::Closing { told: true }) || state.leaving != Leaving::No {
             return Look::Done;
         }
@@ -71,7 +78,7 @@ pub(crate) fn try_close(shared: &Arc<Shared>, replica: &Arc<Replica>) -> Look {
             return Look::Later;
         }
         state.phase = Phase::Finishing;
-        let closed = || Error::new(ErrorCode::ContainerNotOpen, format!("container {} closed", replica.id));
+        let closed = || Error::new(ErrorCode::ContainerNotOpen, format!("container {} is closed", replica.id));
         for open in std::mem::take(&mut state.writing).into_values() {
             open.state.lock().failed.get_or_insert_with(closed);
         }
@@ -82,7 +89,11 @@ pub(crate) fn try_close(shared: &Arc<Shared>, replica: &Arc<Replica>) -> Look {
 
 fn discard(shared: &Arc<Shared>, volume: &Arc<DiskVolume>, replica: &Arc<Replica>, blocks: Vec<BlockId>) {
     if !blocks.is_empty() {
-        tracing::info!(container = %replica.id, count = blocks.len(), "blocks that were neither finished nor sealed are dropped at the close");
+        tracing::info!(
+            container = %replica.id,
+            count = blocks.len(),
+            "closing a replica; discarding blocks that were neither finished nor sealed"
+        );
     }
     let done = step(shared, replica, {
         let (shared, volume, replica) = (shared.clone(), volume.clone(), replica.clone());
@@ -97,7 +108,8 @@ fn discard(shared: &Arc<Shared>, volume: &Arc<DiskVolume>, replica: &Arc<Replica
     push(&volume.small, Job::Discard { replica: replica.clone(), blocks, done });
 }
 
-/// Has both lanes end their segments of a replica, one after the other: what was in their queues before is done then.
+/// Ends the replica's segments on both writer threads, one after the other. When `done` is called, all jobs queued
+/// earlier have completed.
 pub(crate) fn end_segments(volume: &Arc<DiskVolume>, replica: &Arc<Replica>, done: Done) {
     let (small, next) = (volume.clone(), replica.clone());
     let end_small: Done = Box::new(move |ended| match ended {
@@ -107,7 +119,7 @@ pub(crate) fn end_segments(volume: &Arc<DiskVolume>, replica: &Arc<Replica>, don
     push(&volume.bulk, Job::End { replica: replica.clone(), done: end_small });
 }
 
-/// Goes on with `next`, or back to Closing.
+/// Returns a callback that runs `next` on success, and returns the replica to Closing on failure.
 fn step(shared: &Arc<Shared>, replica: &Arc<Replica>, next: impl FnOnce() + Send + 'static) -> Done {
     let (shared, replica) = (shared.clone(), replica.clone());
     Box::new(move |outcome| match outcome {
@@ -117,7 +129,7 @@ fn step(shared: &Arc<Shared>, replica: &Arc<Replica>, next: impl FnOnce() + Send
 }
 
 fn back(shared: &Shared, replica: &Replica, error: &Error) {
-    tracing::warn!(container = %replica.id, %error, "a replica did not close; it is tried again");
+    tracing::warn!(container = %replica.id, %error, "failed to close a replica; will retry");
     replica.state.lock().phase = Phase::Closing { told: true };
     shared.with_todo(replica, |todo| todo.closing.insert(replica.id));
 }
@@ -128,7 +140,8 @@ fn push(queue: &crate::volume::write_queue::Queue, job: Job) {
     }
 }
 
-/// All segments are ended: digest, manifest, CLOSED.
+/// Completes the close after all segments have ended: computes the digest, writes the manifest and marks the replica
+/// CLOSED.
 pub(crate) fn finish(shared: &Arc<Shared>, replica: &Arc<Replica>) {
     let Ok(volume) = shared.volume_of(replica) else { return };
     let outcome = make_digest(&volume.index, replica).inspect_err(|error| shared.fail(volume, error));
@@ -137,6 +150,6 @@ pub(crate) fn finish(shared: &Arc<Shared>, replica: &Arc<Replica>) {
         return back(shared, replica, &error);
     }
     replica.state.lock().close();
-    tracing::info!(container = %replica.id, "a replica is closed");
+    tracing::info!(container = %replica.id, "closed a replica");
     shared.changes.replica(replica.id);
 }

@@ -18,9 +18,10 @@ pub(crate) fn delete(
     transaction: u64,
     done: impl FnOnce(Result<(), Error>) + Send + 'static,
 ) {
-    // Neither may come to an end: then the replica is there again, with what was to be deleted.
+    // A removal or a move may fail, and the replica would then still have these blocks. The caller must therefore
+    // retry.
     let busy = |what: &str| {
-        let text = format!("the replica of container {container} is just {what}");
+        let text = format!("cannot delete blocks of container {container}: the replica is {what}; retry later");
         Err(Error::new(ErrorCode::Overloaded, text))
     };
     if shared.get(container).is_none() && shared.removals.lock().contains_key(&container) {
@@ -56,7 +57,8 @@ pub(crate) fn delete(
     for range in &ranges {
         state.delete_ids(range.first, range.count);
     }
-    // ORDER: queued under the hold that spent the ids: a put of one of them is in the queue before it, or is not taken.
+    // ORDER: queue the job under the same lock that marked the ids as deleted. A put of one of these blocks is then
+    // either ahead in the queue or rejected.
     let queued = volume.small.push(Job::Delete { replica: replica.clone(), ranges, transaction, done: told });
     drop(state);
     if let Err(Refused(job, error)) = queued {
@@ -64,7 +66,7 @@ pub(crate) fn delete(
     }
 }
 
-/// Ranges in order, those that overlap or touch as one.
+/// Validates and sorts the ranges, and merges overlapping and adjacent ones.
 fn joined(container: ContainerId, ranges: &[LocalRange]) -> Result<Vec<LocalRange>, Error> {
     let mut sorted: Vec<LocalRange> = ranges.to_vec();
     sorted.sort_unstable_by_key(|range| range.first);
@@ -73,7 +75,7 @@ fn joined(container: ContainerId, ranges: &[LocalRange]) -> Result<Vec<LocalRang
         let end = u64::from(range.first) + u64::from(range.count);
         if range.count == 0 || end > 1 << LOCAL_BITS {
             return Err(Error::invalid(format!(
-                "container {container}: blocks {}+{} are no range of local numbers",
+                "invalid block range in container {container}: first local number {}, count {}",
                 range.first, range.count
             )));
         }

@@ -1,4 +1,4 @@
-//! What all parts of the store share: volumes, replicas, and what is to be done in the background.
+//! The state that all parts of the store share: disk volumes, replicas and pending background tasks.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -26,45 +26,50 @@ use crate::volume::DiskVolume;
 use crate::volume::tasks::Todo;
 use crate::volume::write_queue::Done;
 
-/// LIMIT: blocks waiting to be verified.
+/// LIMIT: maximum number of blocks per disk volume that await verification.
 const SUSPECTS_MAX: usize = 1024;
-/// After a start without one of the disk volumes writers begin no replica for so long: their container may be one of that. The SCM closes what was open before the start, and tells this node of
-/// each. LIMIT: where no SCM hears of this node in that time, a late writer may leave a replica with its own blocks alone.
+/// How long clients cannot create replicas after a startup at which a disk volume failed to open.
+///
+/// The client's container may already have a replica on the missing volume. During this period, the SCM closes the
+/// containers that were open before the startup, and notifies this datanode of each.
+///
+/// LIMIT: if no SCM hears from this datanode in that time, a late write may create a replica that contains only that
+/// client's blocks.
 const SETTLING: Duration = Duration::from_secs(30);
-/// A replica that grew by this since it was last reported is reported again.
+/// A replica is reported again once its size has changed by this many bytes.
 const USED_STEP: u64 = 16 << 20;
 
-/// A volume of the settings.
+/// A configured disk volume.
 pub(crate) enum Slot {
     InUse(Arc<DiskVolume>),
-    /// It could not be opened.
+    /// The volume could not be opened.
     Failed {
         path: PathBuf,
         why: String,
     },
 }
 
-/// See the module.
+/// The registry of disk volumes and replicas, shared by the store and its threads.
 pub(crate) struct Shared {
-    /// This one.
+    /// The ID of this datanode.
     pub datanode: DatanodeId,
     pub clock: Arc<dyn Clock>,
     pub options: Options,
     pub slots: Vec<Slot>,
     pub changes: ChangeLog,
     pub sync_seconds: Histogram,
-    /// Who waits for the removal of a replica.
+    /// Callbacks that wait for the removal of a replica, by container.
     pub removals: Mutex<HashMap<ContainerId, Vec<Done>>>,
-    /// The replica that is on its way to another disk volume.
+    /// The move to another disk volume that is in progress, if any.
     pub relocation: Mutex<Option<Relocation>>,
     replicas: RwLock<BTreeMap<ContainerId, Arc<Replica>>>,
-    /// Replicas of volumes that failed since the start, with those.
+    /// Containers whose disk volume has failed since startup, with the number of that volume.
     lost: Mutex<HashMap<ContainerId, usize>>,
     stopping: Mutex<bool>,
     stopped: Condvar,
-    /// By the clock that runs since the machine started.
+    /// The startup time, by the monotonic boot clock.
     started: Duration,
-    /// Since when all volumes have been in use together, UTC milliseconds; `u64::MAX` where that is not known.
+    /// The time since which all disk volumes have been in use together, in UTC milliseconds, or `u64::MAX` if unknown.
     pub complete_since: AtomicU64,
 }
 
@@ -96,7 +101,7 @@ impl Shared {
 
     // ---- volumes
 
-    /// Volumes that could be opened; they may have failed since.
+    /// Returns the volumes that opened successfully. They may have failed since.
     pub(crate) fn volumes(&self) -> impl Iterator<Item = &Arc<DiskVolume>> {
         self.slots.iter().filter_map(|slot| match slot {
             Slot::InUse(volume) => Some(volume),
@@ -104,18 +109,18 @@ impl Shared {
         })
     }
 
-    /// The volume of a replica.
+    /// Returns the volume that stores a replica.
     ///
     /// # Errors
-    /// `VolumeFailed`.
+    /// `VolumeFailed` if the volume is out of use.
     pub(crate) fn volume_of(&self, replica: &Replica) -> Result<&Arc<DiskVolume>, Error> {
         match self.slots.get(replica.volume) {
             Some(Slot::InUse(volume)) => volume.check().map(|()| volume),
-            _ => Err(Error::internal("a replica has no volume")),
+            _ => Err(Error::internal("a replica refers to a disk volume that is not open")),
         }
     }
 
-    /// All volumes, as reported.
+    /// Returns a report for every configured volume.
     pub(crate) fn usage(&self) -> Vec<VolumeReport> {
         let report = |slot: &Slot| match slot {
             Slot::InUse(volume) => volume.report(),
@@ -132,21 +137,22 @@ impl Shared {
         self.slots.iter().map(report).collect()
     }
 
-    /// A volume was taken out of use: its replicas are lost to this node. Copies of them may come to other volumes.
+    /// Unregisters the replicas of a volume that was taken out of use. They may later be replicated to other volumes.
     pub(crate) fn volume_failed(&self, number: usize) {
         let mut replicas = self.replicas.write();
         let of_volume = replicas.values().filter(|replica| replica.volume == number);
         let lost: Vec<ContainerId> = of_volume.map(|replica| replica.id).collect();
-        // ORDER: a late writer must not find neither, and begin another.
+        // ORDER: mark the replicas as lost before unregistering them. Otherwise a late write could find neither entry
+        // and create a new replica.
         self.lost.lock().extend(lost.iter().map(|id| (*id, number)));
         lost.iter().for_each(|id| drop(replicas.remove(id)));
         drop(replicas);
-        // Whoever waits for the removal of one is told.
+        // Complete any pending removals of these replicas.
         lost.iter().for_each(|id| remove::told(self, *id, &Ok(())));
         self.changes.volume(lost.into_iter());
     }
 
-    /// Why a container that was here is not any more, where its volume failed.
+    /// Returns the volume's error if the container's replica was lost because its volume failed.
     pub(crate) fn lost_volume(&self, container: ContainerId) -> Option<Error> {
         let number = *self.lost.lock().get(&container)?;
         match self.slots.get(number) {
@@ -155,22 +161,23 @@ impl Shared {
         }
     }
 
-    /// A container whose replica was lost with its disk volume has a whole one again.
+    /// Records that a container whose replica was lost with its disk volume has a complete replica again.
     pub(crate) fn is_back(&self, container: ContainerId) {
         self.lost.lock().remove(&container);
     }
 
-    /// The disk failed below an operation, which takes it out of use; unless it is only full, or this process has too many files open: that passes, and what
-    /// was refused is tried again.
+    /// Takes a volume out of use after a disk error, unless the error is transient (a full disk or too many open
+    /// files). Operations that hit a transient error are retried.
     pub(crate) fn fail(&self, volume: &DiskVolume, error: &Error) {
         if will_pass(error) {
-            tracing::debug!(%error, "not done for want of space, or of open files");
+            tracing::debug!(%error, "disk operation failed: disk full or too many open files");
         } else if volume.fail(&error.message) {
             self.volume_failed(volume.number);
         }
     }
 
-    /// Whether all volumes that this node had at a time, UTC milliseconds by another's clock, are in use.
+    /// Returns whether all volumes that this datanode had at `then_ms` are still in use. The time is in UTC
+    /// milliseconds by another node's clock.
     pub(crate) fn was_complete(&self, then_ms: u64) -> bool {
         let since = self.complete_since.load(Ordering::Relaxed).saturating_add(CLOCK_SKEW_MS);
         since <= then_ms && self.has_all_volumes()
@@ -182,31 +189,33 @@ impl Shared {
 
     // ---- replicas
 
-    /// A container's replica.
+    /// Returns a container's replica.
     pub(crate) fn get(&self, container: ContainerId) -> Option<Arc<Replica>> {
         self.replicas.read().get(&container).cloned()
     }
 
-    /// Whether nothing of a container is left here: its replica was removed, and no disk is away that may have another.
+    /// Returns whether this datanode certainly has no data of a container: the replica was removed, and no offline disk
+    /// could hold another.
     pub(crate) fn is_gone(&self, container: ContainerId) -> bool {
         self.get(container).is_none() && self.has_removed(container) && self.has_all_volumes()
     }
 
-    /// Whether a replica of a container was removed from here lately.
+    /// Returns whether a replica of the container was recently removed from this datanode.
     pub(crate) fn has_removed(&self, container: ContainerId) -> bool {
         self.volumes().any(|volume| volume.removed.has(container))
     }
 
-    /// [`Shared::get_or_new`] for those who write.
+    /// Returns the replica for a write, creating it like [`Shared::get_or_create`] if that is safe.
     ///
     /// # Errors
-    /// `ContainerNotOpen` where the replica was removed; as there.
+    /// `ContainerNotOpen` if the replica was removed, may be on an offline volume, or is being imported. Otherwise, the
+    /// same as [`Shared::get_or_create`].
     pub(crate) fn for_writer(&self, id: ContainerId, epoch: u32, new: NewReplica<'_>) -> Result<Arc<Replica>, Error> {
         let replica = match self.get(id) {
             Some(replica) => replica,
             None if let Some(error) = self.lost_volume(id) => return Err(error),
             None if self.has_removed(id) => {
-                let text = format!("the replica of container {id} was removed from here");
+                let text = format!("the replica of container {id} was removed from this datanode");
                 return Err(Error::new(ErrorCode::ContainerNotOpen, text));
             }
             None if self.may_be_away() => {
@@ -215,85 +224,91 @@ impl Shared {
             }
             None => self.get_or_new(id, epoch, new)?,
         };
-        // Who copies names no members.
+        // Only client writes list members; replication does not.
         if !new.members.is_empty() {
             let mut state = replica.state.lock();
             if state.importing {
-                let text = format!("the replica of container {id} is just being copied to here");
+                let text = format!("the replica of container {id} is still being copied to this datanode");
                 return Err(Error::new(ErrorCode::ContainerNotOpen, text));
             }
             if state.members.is_empty() && state.phase == Phase::Open {
-                // A delete or a promise made it; written down when it closes.
+                // A delete or a promise created this replica without members. The manifest stores them at the close.
                 state.members = members(new.members)?;
             }
         }
         Ok(replica)
     }
 
-    /// A replica is no more.
+    /// Removes a replica from the registry.
     pub(crate) fn forget(&self, container: ContainerId) {
         self.replicas.write().remove(&container);
     }
 
-    /// Puts a replica in the place of the one that there was.
+    /// Registers a replica, replacing any previous replica of its container.
     pub(crate) fn put(&self, replica: &Arc<Replica>) {
         self.replicas.write().insert(replica.id, replica.clone());
         self.changes.replica(replica.id);
     }
 
-    /// Whether this is what is known as the container's replica.
+    /// Returns whether `replica` is the registered replica of its container.
     pub(crate) fn is_current(&self, replica: &Replica) -> bool {
         self.replicas.read().get(&replica.id).is_some_and(|current| std::ptr::eq(&**current, replica))
     }
 
-    /// Makes the folder of a copy of `original` on another disk volume. False where that is not here any more, or something has the place.
+    /// Creates the directory for a copy of `original` on another disk volume. Returns false if `original` is no longer
+    /// registered, or if the directory is already in use or cannot be created.
     pub(crate) fn take_place(&self, volume: &DiskVolume, original: &Replica, copy: &Replica) -> bool {
         if !self.is_current(original) || !volume.has_place(copy.id) {
             return false;
         }
         let made = volume.disk.create_dir_all(&copy.dir);
-        // ORDER: nobody begins a replica in this folder. While the original is here there is none to begin, and afterwards the folder is.
-        self.written(volume, "make a replica", made).is_ok() && self.is_current(original)
+        // ORDER: check the original again after creating the directory, so that no new replica can use this directory.
+        // While the original is registered, no replica is created; afterwards, the existing directory prevents it.
+        self.written(volume, "create a replica", made).is_ok() && self.is_current(original)
     }
 
-    /// All replicas, by container.
+    /// Returns all replicas, ordered by container.
     pub(crate) fn all(&self) -> Vec<Arc<Replica>> {
         self.replicas.read().values().cloned().collect()
     }
 
-    /// The first `most` replicas after a container's.
+    /// Returns up to `limit` replicas in container order, starting after the container `after`.
     pub(crate) fn some_after(&self, after: Option<ContainerId>, most: usize) -> Vec<Arc<Replica>> {
         let after = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.replicas.read().range((after, Bound::Unbounded)).take(most).map(|(_, replica)| replica.clone()).collect()
     }
 
-    /// Whether a container that is not known here may be one of before the start, on a disk volume that is away.
+    /// Returns whether an unknown container may have a replica from before the startup on a disk volume that failed to
+    /// open.
     fn may_be_away(&self) -> bool {
         self.began_without_one() && self.clock.boot().saturating_sub(self.started) < SETTLING
     }
 
-    /// Whether a disk volume could not be opened.
+    /// Returns whether any disk volume failed to open at startup.
     fn began_without_one(&self) -> bool {
         self.slots.iter().any(|slot| matches!(slot, Slot::Failed { .. }))
     }
 
-    /// A container's replica, or a new one in memory; its first record makes it on disk.
+    /// Returns a container's replica, creating it in memory if needed. Its first record creates it on disk.
     ///
     /// # Errors
-    /// `DiskFull` where no volume in use has room, `VolumeFailed` where none is in use, `InvalidArgument` for members that are no ids.
+    /// `DiskFull` if no healthy volume has free space, `VolumeFailed` if all volumes have failed, and `InvalidArgument`
+    /// if a member ID is invalid.
     pub(crate) fn get_or_new(&self, id: ContainerId, epoch: u32, new: NewReplica<'_>) -> Result<Arc<Replica>, Error> {
         self.get(id).map_or_else(|| self.begin(id, epoch, new, self.places(id)), Ok)
     }
 
-    /// The same for one that gets no blocks, only deletes or an end: the space that is kept back is for these.
+    /// Works like [`Shared::get_or_create`] for a replica that will only receive deletes or be closed. Such a replica
+    /// may use the reserved space, so full volumes qualify.
     ///
     /// # Errors
-    /// `VolumeFailed`, `InvalidArgument`.
+    /// `VolumeFailed` if all volumes have failed, and `InvalidArgument` if a member ID is invalid.
     pub(crate) fn get_or_empty(&self, id: ContainerId, epoch: u32, new: NewReplica<'_>) -> Result<Arc<Replica>, Error> {
         self.get(id).map_or_else(|| self.begin(id, epoch, new, self.sound_places(id).collect()), Ok)
     }
 
-    /// Disk volumes with room for a new replica. They are asked before anybody else is kept waiting, since one may hang.
+    /// Returns the disk volumes that have space for a new replica. Call this before taking any lock, because it
+    /// accesses disks that may hang.
     pub(crate) fn places(&self, id: ContainerId) -> Vec<&Arc<DiskVolume>> {
         self.sound_places(id).filter(|volume| volume.available() > 0).collect()
     }
@@ -302,10 +317,11 @@ impl Shared {
         self.volumes().filter(move |volume| volume.failure().is_none() && volume.has_place(id))
     }
 
-    /// Begins a replica in the best of some places, unless there is one by now.
+    /// Creates a replica in memory on the best of the `candidates`, or returns the existing replica if there is one by
+    /// now.
     ///
     /// # Errors
-    /// As [`Shared::get_or_new`].
+    /// The same as [`Shared::get_or_create`].
     pub(crate) fn begin(
         &self,
         id: ContainerId,
@@ -318,7 +334,8 @@ impl Shared {
         if let Some(replica) = replicas.get(&id) {
             return Ok(replica.clone());
         }
-        // ORDER: asked with the replicas held, so that a disk volume that fails from here on takes this one with it.
+        // ORDER: check for failures while holding the registry lock, so that a volume that fails later also unregisters
+        // this replica.
         places.retain(|volume| volume.failure().is_none());
         let open = |volume: &DiskVolume| {
             let here = replicas.values().filter(|replica| replica.volume == volume.number);
@@ -328,12 +345,13 @@ impl Shared {
         let rank = |volume: &&Arc<DiskVolume>| (is_other(volume), open(volume), u64::MAX - volume.available());
         let best = places.into_iter().min_by_key(rank).ok_or_else(|| {
             if self.volumes().all(|volume| volume.failure().is_some()) {
-                return Error::new(ErrorCode::VolumeFailed, "no disk volume is in use");
+                return Error::new(ErrorCode::VolumeFailed, "all disk volumes have failed");
             }
-            Error::new(ErrorCode::DiskFull, "no disk volume has room beside its reserve")
+            Error::new(ErrorCode::DiskFull, "no disk volume has free space beyond its reserve")
         })?;
         let replica = Arc::new(Replica::new(id, best.number, best.container_dir(id), epoch, members));
-        // What is begun in the place of one that is away, or was removed, is for deletes and copies: late writers must not find it open.
+        // A replica that stands in for an offline, lost or removed one exists only for deletes and replication. It must
+        // not be open, so that late writes are rejected.
         let may_be_away = new.members.is_empty() && self.began_without_one();
         if may_be_away || self.lost.lock().contains_key(&id) || self.has_removed(id) {
             replica.state.lock().phase = Phase::Closing { told: false };
@@ -342,10 +360,10 @@ impl Shared {
         Ok(replica)
     }
 
-    /// Makes a replica on disk, where it is not.
+    /// Creates the replica's directory and manifest if they do not exist yet.
     ///
     /// # Errors
-    /// `DiskFull`: nothing is lost. `VolumeFailed`: the volume is out of use.
+    /// `DiskFull`, in which case no data is lost, or `VolumeFailed`, in which case the volume is out of use.
     pub(crate) fn make(&self, volume: &DiskVolume, replica: &Replica) -> Result<(), Error> {
         if replica.state.lock().made {
             return Ok(());
@@ -356,12 +374,13 @@ impl Shared {
         }
         let manifest = self.manifest(replica, None);
         let made = volume.disk.create_dir_all(&replica.dir).and_then(|()| manifest.save(&*volume.disk, &replica.dir));
-        self.written(volume, "make a replica", made)?;
+        self.written(volume, "create a replica", made)?;
         replica.state.lock().made = true;
         self.changes.replica(replica.id);
         Ok(())
     }
 
+    /// Converts the result of a disk write, and takes the volume out of use if the error is not transient.
     fn written(&self, volume: &DiskVolume, attempted: &str, outcome: io::Result<()>) -> Result<(), Error> {
         outcome.map_err(|error| {
             let error = volume.write_error(attempted, &error);
@@ -384,10 +403,10 @@ impl Shared {
         }
     }
 
-    /// Looks whether the manifest of a CLOSED replica reads as it was written; where it does not, it is written again.
+    /// Verifies the manifest of a CLOSED replica, and rewrites it if it is missing or corrupt.
     ///
     /// # Errors
-    /// `DiskFull`, `VolumeFailed`.
+    /// `DiskFull` or `VolumeFailed`.
     pub(crate) fn check_manifest(&self, volume: &DiskVolume, replica: &Replica) -> Result<(), Error> {
         let _one = replica.manifest.lock();
         let is_closed = || {
@@ -399,19 +418,24 @@ impl Shared {
         }
         let what = match Manifest::load(&*volume.disk, &replica.dir) {
             Ok(Some(found)) if found.container() == Some(replica.id) && found.closed.is_some() => return Ok(()),
-            Ok(_) => "it is missing, or another's".to_owned(),
+            Ok(_) => "the manifest is missing, stale or belongs to another container".to_owned(),
             Err(error) if error.kind() == io::ErrorKind::InvalidData || is_unreadable(&error) => error.to_string(),
             Err(error) => return Err(volume.access_error("read a manifest", &error)),
         };
-        tracing::error!(container = %replica.id, volume = %volume.path.display(), what, "the manifest of a replica is damaged; it is written again");
+        tracing::error!(
+            container = %replica.id,
+            volume = %volume.path.display(),
+            what,
+            "replica manifest is corrupt; rewriting it"
+        );
         let manifest = self.manifest(replica, Some(closed_segments(replica)));
-        self.written(volume, "write a manifest again", manifest.save(&*volume.disk, &replica.dir))
+        self.written(volume, "rewrite a manifest", manifest.save(&*volume.disk, &replica.dir))
     }
 
-    /// Writes down that a replica is CLOSED, with its segments.
+    /// Writes a manifest that marks the replica as CLOSED and lists its segments.
     ///
     /// # Errors
-    /// `DiskFull`, `VolumeFailed`.
+    /// `DiskFull` or `VolumeFailed`.
     pub(crate) fn save_closed(&self, volume: &DiskVolume, replica: &Replica) -> Result<(), Error> {
         let _one = replica.manifest.lock();
         let closed = closed_segments(replica);
@@ -422,7 +446,7 @@ impl Shared {
     /// Adds the segments that a merge wrote to the manifest, unless the replica is being moved or removed.
     ///
     /// # Errors
-    /// `DiskFull`, `VolumeFailed`.
+    /// `DiskFull` or `VolumeFailed`.
     pub(crate) fn save_merged(&self, volume: &DiskVolume, replica: &Replica) -> Result<(), Error> {
         let _one = replica.manifest.lock();
         if !self.is_current(replica) || replica.state.lock().check_restore(replica.id).is_err() {
@@ -432,17 +456,20 @@ impl Shared {
         self.written(volume, "record merged segments", manifest.save(&*volume.disk, &replica.dir))
     }
 
-    /// Writes down that a crash makes a CLOSED replica worth nothing, since it is on another disk volume now.
+    /// Marks a CLOSED replica as superseded by its copy on another disk volume, so that recovery discards it after a
+    /// crash.
     ///
     /// # Errors
-    /// `DiskFull`, `VolumeFailed`.
+    /// `DiskFull` or `VolumeFailed`.
     pub(crate) fn save_worthless(&self, volume: &DiskVolume, replica: &Replica) -> Result<(), Error> {
         let _one = replica.manifest.lock();
         let manifest = Manifest { importing: true, ..self.manifest(replica, Some(closed_segments(replica))) };
-        self.written(volume, "give a replica up", manifest.save(&*volume.disk, &replica.dir))
+        self.written(volume, "mark a replica as moved", manifest.save(&*volume.disk, &replica.dir))
     }
 
-    /// Takes a replica out of use for writers, durably and loudly: something of it is damaged. What is left can be read, and copied once it has closed, which it does by itself.
+    /// Quarantines a corrupt replica: rejects further writes, records the corruption in the manifest and logs an error.
+    ///
+    /// The intact blocks remain readable. The replica closes automatically, and can then serve as a replication source.
     pub(crate) fn quarantine(&self, volume: &DiskVolume, replica: &Replica, damage: Damage) {
         let _one = replica.manifest.lock();
         let phase = {
@@ -456,20 +483,25 @@ impl Shared {
             }
             state.phase
         };
-        tracing::error!(container = %replica.id, volume = %volume.path.display(), why = damage.why, "a replica is damaged and quarantined");
+        tracing::error!(
+            container = %replica.id,
+            volume = %volume.path.display(),
+            reason = damage.why,
+            "quarantined a corrupt replica"
+        );
         metrics::counter!("ozone_datanode_replicas_quarantined_total").increment(1);
         let closed = (phase == Phase::Closed).then(|| closed_segments(replica));
         let saved = self.manifest(replica, closed).save(&*volume.disk, &replica.dir);
         if let Err(error) = self.written(volume, "quarantine a replica", saved) {
-            tracing::error!(container = %replica.id, %error, "the quarantine could not be written down");
+            tracing::error!(container = %replica.id, %error, "failed to record the quarantine in the manifest");
         }
         self.may_close(replica);
         self.changes.replica(replica.id);
     }
 
-    // ---- what is to be done
+    // ---- background tasks
 
-    /// Something was settled: a replica that closes or goes may go on.
+    /// Schedules the next step of a replica's pending close or removal, for example after its last job has completed.
     pub(crate) fn may_close(&self, replica: &Replica) {
         let (phase, leaving) = {
             let state = replica.state.lock();
@@ -484,7 +516,8 @@ impl Shared {
         }
     }
 
-    /// Reports a replica that grew, and one that got its first block: from then on the SCM notices if it is lost.
+    /// Schedules a report if the replica's size changed significantly or the replica received its first block. From
+    /// that first report on, the SCM notices if the replica is lost.
     pub(crate) fn note_used(&self, replica: &Replica) {
         let totals = replica.totals.lock();
         let (used, reported) = (totals.counts.used, totals.reported_used);
@@ -495,7 +528,7 @@ impl Shared {
         }
     }
 
-    /// A block should be verified.
+    /// Queues a block for verification in the background.
     pub(crate) fn suspect(&self, block: BlockId, offset: u64) {
         let Some(replica) = self.get(block.container()) else { return };
         self.with_todo(&replica, |todo| {
@@ -506,7 +539,7 @@ impl Shared {
         });
     }
 
-    /// Something of a replica was deleted; that can wait for the next look.
+    /// Marks a replica as having dead space to reclaim. The maintenance thread handles it at its next tick.
     pub(crate) fn note_sparse(&self, container: ContainerId) {
         if let Some(replica) = self.get(container)
             && let Ok(volume) = self.volume_of(&replica)
@@ -515,19 +548,20 @@ impl Shared {
         }
     }
 
-    /// Changes what is to be done on the disk volume of a replica, and wakes who does it. Where the volume is out of use, nothing is.
+    /// Updates the pending tasks of the replica's disk volume and wakes its maintenance thread. Does nothing if the
+    /// volume is out of use.
     pub(crate) fn with_todo<T>(&self, replica: &Replica, change: impl FnOnce(&mut Todo) -> T) {
         if let Ok(volume) = self.volume_of(replica) {
             volume.todo.change(change);
         }
     }
 
-    /// What is left of a replica that nobody finds any more goes, from a time on, UTC milliseconds.
+    /// Schedules the deletion of an unregistered replica's files, no earlier than `from_ms` (UTC milliseconds).
     pub(crate) fn discard(&self, replica: &Arc<Replica>, from_ms: u64) {
         self.with_todo(replica, |todo| todo.discarded.push((replica.clone(), from_ms)));
     }
 
-    /// Has the background's threads end.
+    /// Signals the background threads to stop.
     pub(crate) fn stop(&self) {
         *self.stopping.lock() = true;
         self.stopped.notify_all();
@@ -537,7 +571,7 @@ impl Shared {
         });
     }
 
-    /// Waits so long, or until the store stops: then it answers true.
+    /// Sleeps for `time` or until the store stops. Returns true if the store is stopping.
     pub(crate) fn pause(&self, time: Duration) -> bool {
         let mut stopping = self.stopping.lock();
         if !*stopping && !time.is_zero() {

@@ -1,17 +1,20 @@
-//! Moving a closed replica to another disk volume of this datanode.
+//! Moves a closed replica to another disk volume of this datanode.
 //!
 //! ```text
-//!  its segments are copied, and the copy is read back            (reads, deletes and seals go on)
-//!    ─▶ no more deletes and seals, nothing in flight ─▶ both lanes end their segments, and what came meanwhile is copied, with the rows of the index
-//!    ─▶ the copy is whole ─▶ the original is worth nothing ─▶ the copy is the replica
-//!    ─▶ reads that were planned before have ended ─▶ the original is removed
+//!  copy the segments and verify the copy                         (reads, deletes and seals continue)
+//!    ─▶ reject deletes and seals, and wait for jobs in flight ─▶ both writer threads end their segments
+//!    ─▶ copy the segments written in the meantime, and the index rows
+//!    ─▶ mark the copy as complete ─▶ mark the original as superseded ─▶ register the copy as the replica
+//!    ─▶ wait for reads that started earlier ─▶ remove the original
 //! ```
-//! ORDER: where a replica is, its manifests tell. Before the copy is whole, it says that a crash makes it worth nothing; after that, the original does. Between these
-//! two writes both are whole, and the same: neither takes a change, and the next start keeps one and removes the other.
+//! ORDER: the two manifests determine which replica survives a crash. Until the copy is complete, its manifest tells
+//! recovery to discard it. Afterwards, the original's manifest does. Between these two manifest writes, both replicas
+//! are complete and identical, because neither accepts changes; the next startup keeps one and removes the other.
 //!
-//! While segments are copied none of them is removed, rewritten or punched: who does that holds [`DiskVolume::compacting`], and passes over what is on its way.
+//! No segment is removed, rewritten or hole-punched during the copy, because compaction holds
+//! [`DiskVolume::compacting`] and skips the replica that is being moved.
 //!
-//! LIMIT: one at a time.
+//! LIMIT: only one replica moves at a time.
 
 use std::sync::Arc;
 
@@ -30,20 +33,21 @@ use crate::segment::read::Source;
 use crate::volume::DiskVolume;
 use crate::volume::pressure::LINGER_MS;
 
-/// What is to be done next.
+/// The next step of a relocation.
 #[derive(Debug)]
 enum Next {
-    /// Somebody is at it: who began copies segments, or the lanes end theirs.
+    /// Wait for another thread, which is copying or ending the segments.
     Wait,
-    /// What was there at first is copied: the original takes no more deletes and seals, and once nothing is in flight the lanes end their segments of it.
+    /// The initial copy is complete. Reject deletes and seals on the original, and end its segments once no job is in
+    /// flight.
     End,
-    /// They did: the copy becomes the replica.
+    /// The segments have ended. Make the copy the replica.
     Switch,
-    /// The original stays, and the copy goes.
+    /// Keep the original and discard the copy.
     GiveUp(Failed),
 }
 
-/// A replica on its way.
+/// A move in progress.
 pub(crate) struct Relocation {
     original: Arc<Replica>,
     copy: Arc<Replica>,
@@ -56,13 +60,14 @@ impl Relocation {
     }
 }
 
-/// Whether a replica may be moved.
+/// Returns whether a replica can be moved: it is closed and healthy, and is not being removed or imported.
 pub(crate) fn is_movable(replica: &Replica) -> bool {
     let state = replica.state.lock();
     state.phase == Phase::Closed && state.leaving == Leaving::No && state.unhealthy.is_none() && !state.importing
 }
 
-/// Copies a closed replica to `target`; [`go_on`] does the rest. `pace` is told of the bytes and says whether to stop. False where it came to nothing.
+/// Copies a closed replica to `target`; [`advance`] performs the remaining steps. `pace` receives the number of bytes
+/// processed and returns true to stop. Returns false if the move did not start or the copy failed.
 pub(crate) fn begin(
     shared: &Arc<Shared>,
     original: &Arc<Replica>,
@@ -79,7 +84,7 @@ pub(crate) fn begin(
         }
         *relocation = Some(Relocation { original: original.clone(), copy: copy.clone(), next: Next::Wait });
     }
-    // Nobody else is kept waiting where the target hangs.
+    // Access the target without holding a lock, so that a hung disk blocks no other thread.
     if !shared.take_place(target, original, &copy) {
         let_go(shared, original);
         return false;
@@ -94,7 +99,7 @@ pub(crate) fn begin(
     is_copied
 }
 
-/// An answer may come so late that another is on its way.
+/// Sets the next step. Ignores a late callback of an earlier relocation.
 fn set_next(shared: &Shared, original: &Arc<Replica>, next: Next) {
     if let Some(relocation) = &mut *shared.relocation.lock()
         && Arc::ptr_eq(&relocation.original, original)
@@ -103,7 +108,7 @@ fn set_next(shared: &Shared, original: &Arc<Replica>, next: Next) {
     }
 }
 
-/// The next step, where one is due. False where nothing is on its way.
+/// Performs the next step of the relocation, if one is due. Returns false if no relocation is in progress.
 pub(crate) fn go_on(shared: &Arc<Shared>) -> bool {
     let (original, copy, next) = match &mut *shared.relocation.lock() {
         Some(Relocation { original, copy, next }) => {
@@ -114,7 +119,7 @@ pub(crate) fn go_on(shared: &Arc<Shared>) -> bool {
     let failed = match next {
         Next::Wait => match shared.volume_of(&original) {
             Ok(_) => return true,
-            // On a disk that hangs nobody may ever answer.
+            // The volume failed. If its disk is hung, the other thread may never complete its step.
             Err(error) => Failed::Original(error),
         },
         Next::End => {
@@ -125,12 +130,12 @@ pub(crate) fn go_on(shared: &Arc<Shared>) -> bool {
             Ok(()) => {
                 *shared.relocation.lock() = None;
                 shared.may_close(&copy);
-                // It may have been asked for meanwhile that the original is removed.
+                // The removal of the original may have been requested during the move.
                 if shared.removals.lock().contains_key(&copy.id) {
                     shared.with_todo(&copy, |todo| todo.leaving.insert(copy.id));
                 }
                 shared.note_sparse(copy.id);
-                // Reads that were planned before go on with it.
+                // Keep the original for a while, because reads that started earlier still use it.
                 shared.discard(&original, shared.clock.now_ms() + LINGER_MS);
                 return true;
             }
@@ -138,7 +143,8 @@ pub(crate) fn go_on(shared: &Arc<Shared>) -> bool {
         },
         Next::GiveUp(failed) => failed,
     };
-    // ORDER: the next start must not find the copy, which may be whole, once the original may change again.
+    // ORDER: rename the copy's directory before the original accepts changes again. The copy may be complete, and the
+    // next startup must not find it once it is stale.
     match shared.volume_of(&copy).map(|target| set_aside(target, &copy).inspect_err(|error| shared.fail(target, error)))
     {
         Ok(Err(error)) if will_pass(&error) => set_next(shared, &original, Next::GiveUp(failed)),
@@ -165,7 +171,7 @@ fn end(shared: &Arc<Shared>, original: &Arc<Replica>) {
     end_segments(volume, original, Box::new(ended));
 }
 
-/// Makes the copy whole, and the replica.
+/// Completes the copy and registers it as the replica.
 fn switch(shared: &Shared, original: &Arc<Replica>, copy: &Arc<Replica>) -> Result<(), Failed> {
     let volume = shared.volume_of(original).map_err(Failed::Original)?;
     let target = shared.volume_of(copy).map_err(Failed::Copy)?;
@@ -175,7 +181,8 @@ fn switch(shared: &Shared, original: &Arc<Replica>, copy: &Arc<Replica>) -> Resu
     let (from, to) = (Source { volume, replica: original }, Source { volume: target, replica: copy });
     copy_segments(&from, &to, &mut |_| false)?;
     copy_rows(&from, &to)?;
-    // ORDER: the rows are durable before the copy is whole. Where a crash took some of them, the others would count twice when its segments are read again.
+    // ORDER: make the rows durable before marking the copy as complete. If a crash lost some rows, replaying the
+    // segments would count the remaining rows twice.
     target.flush_index(shared.clock.boot()).map_err(Failed::Copy)?;
     {
         let epoch = original.state.lock().epoch;
@@ -184,19 +191,24 @@ fn switch(shared: &Shared, original: &Arc<Replica>, copy: &Arc<Replica>) -> Resu
     }
     shared.save_closed(target, copy).map_err(Failed::Copy)?;
     match shared.save_worthless(volume, original) {
-        // Both are whole: the copy has to go before the original takes a change again.
+        // Both replicas are complete, so the copy must be discarded before the original accepts changes again.
         Err(error) if will_pass(&error) => return Err(Failed::Original(error)),
-        // Its disk just failed: all the better that there is a copy.
+        // Either the manifest was written, or the original's disk has just failed and only the copy remains.
         _ => shared.put(copy),
     }
-    tracing::info!(container = %copy.id, from = %volume.path.display(), to = %target.path.display(), "a replica moved to another disk volume");
+    tracing::info!(
+        container = %copy.id,
+        from = %volume.path.display(),
+        to = %target.path.display(),
+        "moved a replica to another disk volume"
+    );
     metrics::counter!("ozone_datanode_replicas_moved_total").increment(1);
     metrics::counter!("ozone_datanode_moved_bytes_total").increment(copy.totals.lock().counts.used);
     Ok(())
 }
 
 fn give_up(shared: &Shared, original: &Arc<Replica>, copy: &Arc<Replica>, failed: &Failed) {
-    tracing::warn!(container = %original.id, ?failed, "a replica stays on its disk volume");
+    tracing::warn!(container = %original.id, error = ?failed, "failed to move a replica; it stays on its disk volume");
     let fail = |volume: &DiskVolume, error: &Error| {
         if error.code == ErrorCode::VolumeFailed {
             shared.fail(volume, error);
@@ -204,7 +216,7 @@ fn give_up(shared: &Shared, original: &Arc<Replica>, copy: &Arc<Replica>, failed
     };
     match failed {
         Failed::Stopped => {}
-        // Whose fault it is, a look at the original tells.
+        // Verify the original block to find out which side is corrupt.
         Failed::Damaged(block) => shared.suspect(*block, 0),
         Failed::Original(error) => drop(shared.volume_of(original).map(|volume| fail(volume, error))),
         Failed::Copy(error) => drop(shared.volume_of(copy).map(|volume| fail(volume, error))),
@@ -213,17 +225,20 @@ fn give_up(shared: &Shared, original: &Arc<Replica>, copy: &Arc<Replica>, failed
     let_go(shared, original);
 }
 
-/// The original is not on its way any more.
+/// Ends the relocation and lets the original accept changes again.
 fn let_go(shared: &Shared, original: &Arc<Replica>) {
     *shared.relocation.lock() = None;
     original.state.lock().moving = false;
-    // Who wants it removed waited for this.
+    // A pending removal may have been waiting for the relocation.
     shared.may_close(original);
     shared.note_sparse(original.id);
 }
 
-/// Of two replicas of a container that a start found, the one that does not count. One may have been made while the disk of the other was away: what was deleted in either is deleted
-/// in the one that stays, and the other goes, unless it has blocks that are nowhere else on this node.
+/// Resolves a duplicate: `duplicate` is the lower-ranked of two replicas of a container that startup found.
+///
+/// One replica may have been created while the other's disk was offline. This function applies the duplicate's deletes
+/// to the registered replica. It then discards the duplicate, unless the duplicate has blocks that the registered
+/// replica lacks.
 pub(crate) fn settle_second(shared: &Arc<Shared>, second: &Arc<Replica>) {
     let Ok(volume) = shared.volume_of(second) else { return };
     let is_needless = shared.get(second.id).map_or(Ok(false), |first| is_contained(shared, &first, volume, second));
@@ -231,23 +246,35 @@ pub(crate) fn settle_second(shared: &Arc<Shared>, second: &Arc<Replica>) {
     let (is_needless, deleted) = match found {
         Ok(found) => found,
         Err(error) => {
-            return tracing::error!(container = %second.id, %error, "a second replica of a container; it is left alone");
+            return tracing::error!(
+                container = %second.id,
+                %error,
+                "failed to compare a duplicate replica; leaving it in place"
+            );
         }
     };
     let (to, second, id) = (shared.clone(), second.clone(), second.id);
     let done = move |outcome: Result<(), Error>| match outcome {
         Ok(()) if is_needless => to.discard(&second, 0),
         Ok(()) => {
-            tracing::error!(container = %second.id, path = %second.dir.display(), "a second replica of a container, with other blocks; it is left alone");
+            tracing::error!(
+                container = %second.id,
+                path = %second.dir.display(),
+                "found a duplicate replica with different blocks; leaving it in place"
+            );
         }
         Err(error) => {
-            tracing::warn!(container = %second.id, %error, "the next start tries it again: deletes of while a disk was away");
+            tracing::warn!(
+                container = %second.id,
+                %error,
+                "failed to apply deletes missed while the disk was offline; retrying at next startup"
+            );
         }
     };
     if deleted.is_empty() { done(Ok(())) } else { delete(shared, id, &deleted, 0, done) }
 }
 
-/// Whether `first` has all blocks of `second`, or was told to delete them.
+/// Returns whether `primary` has, or has deleted, every final block of `duplicate`.
 fn is_contained(shared: &Shared, first: &Replica, volume: &DiskVolume, second: &Replica) -> Result<bool, Error> {
     if second.is_hollow() {
         return Ok(true);

@@ -1,11 +1,12 @@
-//! Removing a replica.
+//! Removes a replica.
 //!
 //! ```text
-//!  removing: nothing new is taken ─▶ nothing in flight ─▶ both lanes end their segments ─▶ out of the map
-//!    ─▶ its folder renamed: it is removed
-//!    ─▶ its rows gone from the index, durably ─▶ its files removed: as soon as the disk has room for that
+//!  reject new jobs ─▶ wait for jobs in flight ─▶ both writer threads end their segments ─▶ unregister the replica
+//!    ─▶ rename its directory, which commits the removal
+//!    ─▶ durably delete its index rows ─▶ delete its files      (as soon as the disk has space to flush the index)
 //! ```
-//! After a crash before the rename it is there as it was; after it, the next start goes on from the renamed folder.
+//! After a crash before the rename, the replica is unchanged. After a crash that follows the rename, the next startup
+//! finds the renamed directory and completes the removal.
 
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ use crate::replica_state::{Leaving, Replica};
 use crate::volume::DiskVolume;
 use crate::volume::write_queue::Done;
 
-/// Begins to remove a replica; `done` is told once it is gone.
+/// Starts removing a replica. Calls `done` when the removal has completed or failed.
 pub(crate) fn ask(shared: &Arc<Shared>, replica: &Arc<Replica>, done: Done) {
     shared.removals.lock().entry(replica.id).or_default().push(done);
     {
@@ -27,37 +28,39 @@ pub(crate) fn ask(shared: &Arc<Shared>, replica: &Arc<Replica>, done: Done) {
         if state.leaving == Leaving::No {
             state.leaving = Leaving::Asked;
         }
-        let gone = || Error::new(ErrorCode::ContainerNotOpen, format!("the replica of {} is removed", replica.id));
+        let gone = || {
+            Error::new(ErrorCode::ContainerNotOpen, format!("the replica of container {} is being removed", replica.id))
+        };
         for open in std::mem::take(&mut state.writing).into_values() {
             open.state.lock().failed.get_or_insert_with(gone);
         }
     }
     shared.changes.replica(replica.id);
     shared.may_close(replica);
-    // Whose disk volume failed just now has nobody to go on with it.
+    // If the volume has just failed, no maintenance thread will continue the removal.
     if let Err(error) = shared.volume_of(replica) {
         told(shared, replica.id, &Err(error));
     }
 }
 
-/// The next step; called by the background once something was settled.
+/// Performs the next step of a removal. The maintenance thread calls this whenever the removal may be able to proceed.
 pub(crate) fn go_on(shared: &Arc<Shared>, replica: &Arc<Replica>) {
     let volume = match shared.volume_of(replica) {
         Ok(volume) => volume.clone(),
         Err(error) => return told(shared, replica.id, &Err(error)),
     };
     if shared.relocation.lock().as_ref().is_some_and(|relocation| relocation.container() == replica.id) {
-        return; // it is on its way to another disk volume; the end of that has us called again
+        return; // The replica is being moved. The end of the move schedules this function again.
     }
     let leaving = {
         let mut state = replica.state.lock();
-        // Asked of the one on the disk volume that it was on before.
+        // The removal was requested on the original, before the replica moved to this disk volume.
         if state.leaving == Leaving::No && shared.removals.lock().contains_key(&replica.id) {
             state.leaving = Leaving::Asked;
         }
         match state.leaving {
             Leaving::Asked if state.in_flight == 0 => std::mem::replace(&mut state.leaving, Leaving::Ending),
-            Leaving::Asked => return, // the last of what is in flight has us called again
+            Leaving::Asked => return, // The last job in flight schedules this function again.
             other => other,
         }
     };
@@ -72,7 +75,8 @@ pub(crate) fn go_on(shared: &Arc<Shared>, replica: &Arc<Replica>) {
             end_segments(&volume, replica, Box::new(ended));
         }
         Leaving::Ending => {
-            // ORDER: remembered before it is no longer found, or a late writer would begin another.
+            // ORDER: record the removal before unregistering the replica. Otherwise a late write could create a new
+            // replica.
             let remember = || volume.removed.add(replica.id, shared.clock.now_ms());
             let remembered = volume
                 .check_room_to_flush(shared.clock.boot())
@@ -84,7 +88,7 @@ pub(crate) fn go_on(shared: &Arc<Shared>, replica: &Arc<Replica>) {
             shared.forget(replica.id);
             let outcome = if replica.state.lock().made { remove(shared, &volume, replica) } else { Ok(()) };
             if outcome.is_ok() {
-                tracing::info!(container = %replica.id, "a replica is removed");
+                tracing::info!(container = %replica.id, "removed a replica");
                 metrics::counter!("ozone_datanode_replicas_removed_total").increment(1);
             }
             shared.changes.replica(replica.id);
@@ -93,20 +97,21 @@ pub(crate) fn go_on(shared: &Arc<Shared>, replica: &Arc<Replica>) {
     }
 }
 
-/// Tells whoever waits for the removal of a container's replica.
+/// Passes `outcome` to all callbacks that wait for the removal of a container's replica.
 pub(crate) fn told(shared: &Shared, container: ContainerId, outcome: &Result<(), Error>) {
     let waiting = shared.removals.lock().remove(&container).unwrap_or_default();
     waiting.into_iter().for_each(|done| done(outcome.clone()));
 }
 
-/// It stays for now, and is told to be there: who asks again has it tried again.
+/// Cancels a failed removal and reports the replica to the SCM again. A new request retries the removal.
 fn later(shared: &Shared, replica: &Replica, error: Error) {
     replica.state.lock().leaving = Leaving::No;
     shared.changes.replica(replica.id);
     told(shared, replica.id, &Err(error));
 }
 
-/// All of it goes now where there is room for that, so that another may begin here at once.
+/// Commits the removal, and deletes the files immediately if space allows, so that a new replica can be created on this
+/// volume right away.
 fn remove(shared: &Shared, volume: &DiskVolume, replica: &Arc<Replica>) -> Result<(), Error> {
     let is_removed = set_aside(volume, replica);
     let is_gone = is_removed.clone().and_then(|()| take_away(shared, volume, replica));
@@ -117,12 +122,12 @@ fn remove(shared: &Shared, volume: &DiskVolume, replica: &Arc<Replica>) -> Resul
     is_removed
 }
 
-/// Renames the folder of a replica that nobody finds any more, durably: the next start will not find it either.
+/// Durably renames the directory of an unregistered replica, so that the next startup does not load it.
 ///
 /// # Errors
-/// `DiskFull`, `VolumeFailed`.
+/// `DiskFull` or `VolumeFailed`.
 pub(super) fn set_aside(volume: &DiskVolume, replica: &Replica) -> Result<(), Error> {
-    // Nobody writes a manifest into a folder that is gone.
+    // Hold the manifest lock, so that no thread writes a manifest into the directory during the rename.
     let _one = replica.manifest.lock();
     let rename = || {
         if volume.disk.exists(&replica.dir) {
@@ -133,20 +138,22 @@ pub(super) fn set_aside(volume: &DiskVolume, replica: &Replica) -> Result<(), Er
     rename().map_err(|error| volume.write_error("remove a replica", &error))
 }
 
-/// Removes what is left of a replica that nobody finds any more. It can be tried again after any error, and no other may begin on the disk volume until it is done.
+/// Deletes the index rows and files of an unregistered replica. Safe to retry after any error. Until it succeeds, no
+/// new replica of the container can be created on the disk volume.
 ///
 /// # Errors
-/// `DiskFull`, `VolumeFailed`.
+/// `DiskFull` or `VolumeFailed`.
 pub(crate) fn take_away(shared: &Shared, volume: &DiskVolume, replica: &Replica) -> Result<(), Error> {
     volume.check_room_to_flush(shared.clock.boot())?;
     set_aside(volume, replica)?;
     forget_rows(volume, replica.id)?;
-    // ORDER: the index is durable without it before its folder goes, or the next start would miss the folder.
+    // ORDER: make the deletion of the rows durable before deleting the directory. Otherwise the next startup would
+    // report the replica as lost.
     volume.flush_index(shared.clock.boot())?;
     for (number, segment) in std::mem::take(&mut replica.totals.lock().segments) {
         volume.files.forget(replica.id, number);
         volume.gave_back(segment.row.applied);
     }
     let removed = volume.disk.remove_dir_all(&volume.removed_dir(replica.id));
-    removed.map_err(|error| volume.error(format_args!("remove a replica: {error}")))
+    removed.map_err(|error| volume.error(format_args!("failed to remove a replica: {error}")))
 }

@@ -1,13 +1,16 @@
-//! Group commit: one thread per lane takes all jobs that wait, appends their records, makes them durable together, writes the index
-//! and answers.
+//! Group commit. Each writer thread takes the queued jobs, appends their records, syncs them together, updates the
+//! index and calls the jobs' callbacks.
 //!
 //! ```text
-//!  jobs ─▶ plan (records per segment) ─▶ one vectored write per segment ─▶ one fdatasync per segment ─▶ one index batch ─▶ answers
+//!  jobs ─▶ plan the records of each segment ─▶ one vectored write per segment ─▶ one fdatasync per segment
+//!       ─▶ one index batch ─▶ callbacks
 //! ```
-//! ORDER: segment before index before answer. A record whose index rows were lost is found by recovery; an index row whose record was lost
-//! by a power failure (only where nobody was promised `Durability::Disk`) is found by comparing how far the index covers a segment with what is there.
+//! ORDER: write the segment, then the index, then respond. If index rows are lost, recovery replays their records. A
+//! power failure can also lose the record of an existing row, but only if the write did not ask for `Durability::Disk`.
+//! Recovery detects this by comparing the index's coverage of a segment with the segment's contents.
 //!
-//! A write that fails for want of space is cut off again and refused; any other failed write, and every failed sync, takes the volume out of use.
+//! If a write fails because the disk is full, the writer thread truncates the partial write and rejects the jobs. Any
+//! other failed write, and every failed sync, takes the volume out of use.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, IoSlice};
@@ -28,36 +31,38 @@ use crate::volume::DiskVolume;
 use crate::volume::pressure::small_segment_bytes;
 use crate::volume::write_queue::Job;
 
-/// Most payload that one batch takes.
+/// Maximum number of payload bytes in one batch.
 const BATCH_BYTES_MAX: usize = 16 << 20;
-/// Most jobs of one batch.
+/// Maximum number of jobs in one batch.
 const BATCH_JOBS_MAX: usize = 1024;
-/// A bulk segment that has reached this is ended. For the other lane see [`small_segment_bytes`].
+/// Length at which a bulk segment is ended. For small-record segments, see [`small_segment_bytes`].
 const BULK_SEGMENT_BYTES: u64 = 1 << 30;
-/// Chunks not yet durable beyond this are synced, so that the sync at a block's end is short.
+/// Number of unsynced bytes at which a segment is synced anyway, so that the sync at the end of a block is short.
 const UNSYNCED_MAX: u64 = 32 << 20;
-/// LIMIT: files that a lane keeps open to append to.
+/// LIMIT: maximum number of segment files that a writer thread keeps open for appending.
 const FILES_MAX: usize = 64;
 
 const _: () = assert!(BULK_SEGMENT_BYTES + 2 * BATCH_BYTES_MAX as u64 <= SEGMENT_BYTES_MAX);
 
-/// The segment that a replica's records go to.
+/// The segment to which a writer thread appends a replica's records.
 struct Tail {
     number: u32,
-    /// `None` while closed for want of descriptors; everything is durable then.
+    /// `None` while the file is closed to save file descriptors. The whole segment is durable in that case.
     file: Option<Arc<dyn DiskFile>>,
-    /// Where the next record goes.
+    /// Position of the next record.
     length: u64,
-    /// Bytes that are durable.
+    /// Number of bytes that are durable.
     synced: u64,
+    /// The value of [`SegmentWriter::tick`] at the last use, for closing the least recently used files.
     used: u64,
 }
 
-/// One of the two lanes of a volume. Owned by its thread: the only appender of the segments in `tails`.
+/// One of a volume's two writer threads: one writes small records, the other bulk data. It is the only appender of the
+/// segments in `active`.
 pub(crate) struct Lane {
     shared: Arc<Shared>,
     pub(crate) volume: Arc<DiskVolume>,
-    /// The bulk lane: payloads begin at pages.
+    /// Whether this is the bulk writer thread, whose payloads are page-aligned.
     paged: bool,
     tails: HashMap<ContainerId, Tail>,
     tick: u64,
@@ -68,7 +73,7 @@ impl Lane {
         Self { shared, volume, paged, tails: HashMap::new(), tick: 0 }
     }
 
-    /// Works until the queue is closed and empty; then ends its segments.
+    /// Processes batches until the queue is closed and empty, and then ends all active segments.
     pub(crate) fn run(mut self) {
         let volume = self.volume.clone();
         let queue = if self.paged { &volume.bulk } else { &volume.small };
@@ -78,7 +83,7 @@ impl Lane {
         self.end_all();
     }
 
-    /// One batch, where something waits: for tests, which bring their own thread.
+    /// Processes one batch on the calling test's thread. Returns false if the queue was empty.
     #[cfg(test)]
     pub(crate) fn turn(&mut self) -> bool {
         let queue = if self.paged { &self.volume.bulk } else { &self.volume.small };
@@ -90,7 +95,7 @@ impl Lane {
         some
     }
 
-    /// Ends all segments, so that the next start finds nothing to recover.
+    /// Ends all active segments, so that the next startup has nothing to recover.
     pub(crate) fn end_all(&mut self) {
         if self.volume.check().is_err() {
             return;
@@ -100,14 +105,14 @@ impl Lane {
         for container in containers {
             let Some(replica) = self.shared.get(container) else { continue };
             if let Err(error) = self.end_tail(&replica) {
-                tracing::error!(%container, %error, "a segment could not be ended; the next start recovers it");
+                tracing::error!(%container, %error, "failed to end a segment; the next startup will recover it");
             }
         }
     }
 
     fn batch(&mut self, jobs: Vec<Job>) {
         let volume = self.volume.clone();
-        // The index's part of it, too.
+        // Track the whole batch as one disk operation, so that a hang in the index is detected too.
         let access = volume.accesses.begin();
         let (mut groups, mut entries) = (BTreeMap::new(), Vec::with_capacity(jobs.len()));
         for job in jobs {
@@ -178,7 +183,7 @@ impl Lane {
         entries.push(group.add_job(index, job, seal));
     }
 
-    /// Makes the replica and its segment ready to be appended to.
+    /// Prepares the replica and its active segment for appending, and returns an empty batch for that segment.
     fn group(&mut self, replica: &Arc<Replica>) -> Result<Group, Error> {
         self.shared.make(&self.volume, replica)?;
         let limit = if self.paged { BULK_SEGMENT_BYTES } else { small_segment_bytes(self.volume.capacity()) };
@@ -193,13 +198,13 @@ impl Lane {
             self.close_files();
         }
         let (volume, paged) = (&self.volume, self.paged);
-        let tail = self.tails.get_mut(&replica.id).ok_or_else(|| Error::internal("a tail went away"))?;
+        let tail = self.tails.get_mut(&replica.id).ok_or_else(|| Error::internal("active segment not found"))?;
         tail.used = tick;
         let file = match &tail.file {
             Some(file) => file.clone(),
             None => {
                 let open = open_tail(volume, replica, tail.number, paged);
-                let file = open.map_err(|error| volume.write_error("open a segment again", &error))?;
+                let file = open.map_err(|error| volume.write_error("reopen a segment", &error))?;
                 tail.file.insert(file).clone()
             }
         };
@@ -212,26 +217,26 @@ impl Lane {
         let head = first_bytes(replica.id, number, self.paged);
         let make = || -> io::Result<Arc<dyn DiskFile>> {
             self.volume.disk.open(&path, true)?.write_all_at(&mut [IoSlice::new(&head)], 0)?;
-            // The name must be durable before what is written there is promised.
+            // The directory entry must be durable before any write to the file is acknowledged.
             self.volume.disk.sync_dir(&replica.dir)?;
             open_tail(&self.volume, replica, number, self.paged)
         };
         let file = make().map_err(|error| {
             replica.totals.lock().segments.remove(&number);
-            let error = self.volume.write_error("make a segment", &error);
+            let error = self.volume.write_error("create a segment", &error);
             self.shared.fail(&self.volume, &error);
-            // An empty file is left at worst; recovery removes it.
+            // At worst, an empty file remains, which recovery removes.
             if error.code == ErrorCode::DiskFull
                 && let Err(error) = self.volume.disk.remove_file(&path)
             {
-                tracing::debug!(%error, "an empty segment stays");
+                tracing::debug!(%error, "failed to remove an empty segment file");
             }
             error
         })?;
         Ok(Tail { number, file: Some(file), length: head.len() as u64, synced: 0, used: self.tick })
     }
 
-    /// Keeps the number of open files bounded: those least used go, once durable.
+    /// Syncs and closes the least recently used files if more than [`FILES_MAX`] are open.
     fn close_files(&mut self) {
         let open = self.tails.iter().filter(|(_, tail)| tail.file.is_some());
         let mut idle: Vec<(u64, ContainerId)> = open.map(|(container, tail)| (tail.used, *container)).collect();
@@ -244,7 +249,7 @@ impl Lane {
             let Some(file) = &tail.file else { continue };
             if tail.synced < tail.length {
                 if let Err(error) = file.sync_data() {
-                    let error = self.volume.error(format_args!("sync a segment: {error}"));
+                    let error = self.volume.error(format_args!("failed to sync a segment: {error}"));
                     return self.shared.fail(&self.volume, &error);
                 }
                 tail.synced = tail.length;
@@ -253,10 +258,13 @@ impl Lane {
         }
     }
 
-    // ---- carrying out
+    // ---- committing
 
+    /// Writes and syncs the planned records, and applies them to the index.
+    ///
     /// # Errors
-    /// Where the volume must not be used any more. Jobs that are refused for want of space are marked in `entries` instead.
+    /// Fails if the volume must be taken out of use. Jobs that are rejected because the disk is full get their error in
+    /// `entries` instead.
     fn commit(&mut self, groups: &mut BTreeMap<ContainerId, Group>, entries: &mut [Entry]) -> Result<(), Error> {
         groups.retain(|_, group| !group.records.is_empty());
         for group in groups.values_mut() {
@@ -297,10 +305,12 @@ impl Lane {
                 Ok(())
             }
             Err(error) if is_full(&error) => {
-                let refusal = self.volume.write_error("append", &error);
-                // No trace: what was written of the batch is cut off again.
+                let refusal = self.volume.write_error("append to a segment", &error);
+                // Truncate the partial write, so that the batch leaves no trace.
                 if let Err(error) = group.file.set_len(group.start) {
-                    return Err(self.volume.error(format_args!("cut a segment after a full disk: {error}")));
+                    return Err(self
+                        .volume
+                        .error(format_args!("failed to truncate a segment on a full disk: {error}")));
                 }
                 for (_, entry) in &group.records {
                     if let Some(entry) = entries.get_mut(*entry) {
@@ -310,7 +320,7 @@ impl Lane {
                 group.refused = true;
                 Ok(())
             }
-            Err(error) => Err(self.volume.error(format_args!("append to a segment: {error}"))),
+            Err(error) => Err(self.volume.error(format_args!("failed to append to a segment: {error}"))),
         }
     }
 
@@ -318,14 +328,17 @@ impl Lane {
         let Some(tail) = self.tails.get_mut(&group.replica.id) else { return Ok(()) };
         if group.sync || group.end - tail.synced >= UNSYNCED_MAX {
             let timer = self.shared.clock.boot();
-            group.file.sync_data().map_err(|error| self.volume.error(format_args!("sync a segment: {error}")))?;
+            group
+                .file
+                .sync_data()
+                .map_err(|error| self.volume.error(format_args!("failed to sync a segment: {error}")))?;
             self.shared.sync_seconds.record(self.shared.clock.boot().saturating_sub(timer));
             tail.synced = group.end;
         }
         Ok(())
     }
 
-    /// The inner error is the job's, the outer the volume's.
+    /// Applies a record to the index. The inner error fails only the job; the outer error fails the volume.
     fn apply(edit: &mut Edit<'_>, group: &Group, header: &Header, entry: &Entry) -> Result<Result<(), Error>, Error> {
         let replica = &group.replica;
         let block = header.block;
@@ -337,7 +350,7 @@ impl Lane {
                     before => edit.put_unless_deleted(replica, header, before)?,
                 }
             }
-            // The other lane carries out deletes.
+            // Deletes go through the other writer thread, so the block may have been deleted since it was queued.
             Kind::Put if group.paged => edit.put_unless_deleted(replica, header, None)?,
             Kind::Put => {
                 edit.put(replica, header, None);
@@ -360,11 +373,11 @@ impl Lane {
             }
             Kind::End | Kind::Fill => true,
         };
-        let gone = || Error::new(ErrorCode::BlockDeleted, format!("block {block} was deleted meanwhile"));
+        let gone = || Error::new(ErrorCode::BlockDeleted, format!("block {block} was deleted during the write"));
         Ok(if taken { Ok(()) } else { Err(gone()) })
     }
 
-    /// Answers a job, and what follows from its outcome for its block and replica.
+    /// Updates the state of the job's block and replica according to its outcome, and calls its callback.
     fn settle(&self, entry: Entry) {
         let Entry { replica, answer, outcome, open, ends, written_to, in_flight, .. } = entry;
         let used = {
@@ -390,25 +403,25 @@ impl Lane {
         match answer {
             Answer::Unit(done) => done(outcome.map(|_| ())),
             Answer::Length(done) => {
-                // What was cut off is given back.
+                // Reclaim the space of any data that the seal truncated.
                 self.shared.note_sparse(replica.id);
                 done(outcome);
             }
         }
     }
 
-    /// Makes a replica's segment durable and ends it.
+    /// Syncs a replica's active segment and appends an `End` record.
     fn end_tail(&mut self, replica: &Arc<Replica>) -> Result<(), Error> {
         let Some(tail) = self.tails.get_mut(&replica.id) else { return Ok(()) };
         let volume = &self.volume;
         let failed = |error: io::Error| volume.write_error("end a segment", &error);
         let file = match &tail.file {
             Some(file) if !self.paged => file.clone(),
-            // What ends a segment is no whole page.
+            // An `End` record is not a whole page, so it cannot be written with direct I/O.
             _ => volume.disk.open(&replica.segment_path(tail.number, self.paged), false).map_err(failed)?,
         };
         if tail.synced < tail.length {
-            file.sync_data().map_err(|error| volume.error(format_args!("sync a segment: {error}")))?;
+            file.sync_data().map_err(|error| volume.error(format_args!("failed to sync a segment: {error}")))?;
             tail.synced = tail.length;
         }
         let end = write_end(&*file, replica.id, tail.number, tail.length).map_err(failed)?;
@@ -421,19 +434,20 @@ impl Lane {
         edit.commit()?;
         self.tails.remove(&replica.id);
         self.volume.files.forget(replica.id, number);
-        // Its dead space can be reclaimed from now on.
+        // The segment's dead space can be reclaimed from now on.
         self.shared.note_sparse(replica.id);
         Ok(())
     }
 }
 
-/// Opens a segment to append to. Large payloads are written past the page cache: they would drive out of it what is read often.
+/// Opens a segment for appending. Bulk segments use direct I/O, so that large payloads do not evict frequently read
+/// data from the page cache.
 fn open_tail(volume: &DiskVolume, replica: &Replica, number: u32, paged: bool) -> io::Result<Arc<dyn DiskFile>> {
     let path = replica.segment_path(number, paged);
     if paged { volume.disk.open_direct(&path) } else { volume.disk.open(&path, false) }
 }
 
-/// What a segment begins with; where it is written in whole pages, one of them.
+/// Returns the initial bytes of a segment: its header, padded to a full page for a bulk segment.
 fn first_bytes(container: ContainerId, segment: u32, paged: bool) -> Vec<u8> {
     let mut bytes = SegmentHead { container, segment, paged }.encode().to_vec();
     if paged && let Some(length) = fill_length(SEGMENT_HEAD_BYTES) {

@@ -1,4 +1,4 @@
-//! From jobs to records: what one batch appends to one segment. No disk but the last write.
+//! Converts jobs to the records that one batch appends to one segment. Only the final write accesses the disk.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -15,35 +15,35 @@ use crate::replica_state::{OpenBlock, Replica};
 use crate::types::Durability;
 use crate::volume::write_queue::{Done, Job};
 
-/// Whom to tell.
+/// The callback of a job. A seal returns the block length; other jobs return no value.
 pub(super) enum Answer {
     Unit(Done),
     Length(Done<u64>),
 }
 
-/// A job under way.
+/// The state of a job while its batch is processed.
 pub(super) struct Entry {
     pub replica: Arc<Replica>,
     pub answer: Answer,
-    /// The length that a seal answers; 0 for others.
+    /// The job's result: the block length for a seal, and 0 for other jobs.
     pub outcome: Result<u64, Error>,
-    /// Records were made for it.
+    /// Whether the job's records were added to the batch.
     pub planned: bool,
-    /// It is counted in the replica's `in_flight`.
+    /// Whether the job is counted in the replica's `in_flight`.
     pub in_flight: bool,
-    /// The block that is no longer being written, where this succeeds.
+    /// The block that becomes final if the job succeeds.
     pub ends: Option<BlockId>,
-    /// A whole block whose id may be used after all, where this fails.
+    /// The block of a `Put` whose id is released for reuse if the job fails.
     pub put: Option<BlockId>,
-    /// Its id was seen before.
+    /// Whether the id of a `Put` was seen before, so that the block may already have a row.
     pub known: bool,
     pub open: Option<Arc<OpenBlock>>,
-    /// Where the block ends, where a chunk succeeds.
+    /// For a chunk, the length of the block after a successful write.
     pub written_to: Option<u64>,
 }
 
 impl Entry {
-    /// Of a job, without its payload.
+    /// Creates the entry of a job, dropping its payload.
     pub(super) fn of(job: Job) -> Self {
         let replica = job.replica().clone();
         let mut entry = Self {
@@ -81,7 +81,7 @@ impl Entry {
         entry
     }
 
-    /// Of a job that is not carried out.
+    /// Creates the entry of a job that is rejected with `error`.
     pub(super) fn refused(job: Job, error: Error) -> Self {
         Self { outcome: Err(error), ..Self::of(job) }
     }
@@ -92,28 +92,28 @@ enum Part {
     Payload(Bytes),
 }
 
-/// What a batch appends to one segment.
+/// The records that one batch appends to one segment.
 pub(super) struct Group {
     pub replica: Arc<Replica>,
     pub number: u32,
     pub paged: bool,
     pub file: Arc<dyn DiskFile>,
-    /// Where its first record begins,
+    /// Position of the batch's first record.
     pub start: u64,
-    /// and where the next batch's will.
+    /// Position after the batch's last record, at which the next batch starts.
     pub end: u64,
-    /// Durable when it was planned.
+    /// Number of bytes of the segment that were durable when the batch was planned.
     durable_to: u64,
-    /// Headers and padding.
+    /// Buffer for the encoded headers and padding.
     arena: Vec<u8>,
     parts: Vec<Part>,
-    /// Each with the entry it belongs to.
+    /// The records, each with the index of its [`BatchEntry`].
     pub records: Vec<(Header, usize)>,
-    /// Someone was promised durability.
+    /// Whether any job requires a sync.
     pub sync: bool,
-    /// For want of space.
+    /// Whether the batch was rejected because the disk is full.
     pub refused: bool,
-    /// Where the last part ends; records begin at multiples of 8.
+    /// Position at which the last part ends. It can be less than `end`, because records start at multiples of 8.
     filled: u64,
 }
 
@@ -143,7 +143,8 @@ impl Group {
         }
     }
 
-    /// Makes the records of a job; `seal` is the answer and record of a seal.
+    /// Adds the records of a job and returns its entry. For a seal, `seal` contains the resulting length and the
+    /// record.
     pub(super) fn add_job(&mut self, index: usize, job: Job, seal: Option<(u64, Header)>) -> Entry {
         match &job {
             Job::Put { block, epoch, crcs, data, durability, .. } => {
@@ -226,13 +227,13 @@ impl Group {
         self.records.push((header, index));
     }
 
-    /// Goes on to the next page, where its segment is written in whole ones.
+    /// Pads the batch to the next page boundary, because bulk segments are written in whole pages.
     fn fill_page(&mut self) {
         if let Some(length) = fill_length(self.end) {
             let (replica, position) = (self.replica.id, self.end);
             self.append(&Header::of_segment(Kind::Fill, replica, self.number, position, self.durable_to, length), None);
         }
-        // The fill's own, or what is missing behind a payload that ends a few bytes before the page does.
+        // Add the zeros of the `Fill` record, or the alignment after a payload that ends just before the page boundary.
         self.zeros_to(self.end);
     }
 
@@ -256,7 +257,7 @@ impl Group {
         self.filled = position;
     }
 
-    /// Adds what the arena holds from `from` on. Neighbours are one slice.
+    /// Adds the arena's bytes starting at `from` as a part. Adjacent arena ranges are merged into one slice.
     fn add_arena(&mut self, from: usize) {
         let to = self.arena.len();
         match self.parts.last_mut() {
@@ -266,7 +267,7 @@ impl Group {
         }
     }
 
-    /// Writes all records, with one call where the kernel takes them.
+    /// Writes all records, in a single system call if the kernel accepts them at once.
     pub(super) fn write(&mut self) -> io::Result<()> {
         if self.paged {
             self.fill_page();

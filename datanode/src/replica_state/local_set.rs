@@ -1,19 +1,19 @@
-//! A set of local block numbers: which blocks of an open container this process has seen. Pure.
+//! A set of local block numbers, which tracks the blocks of an open container that this process has seen.
 //!
-//! Bits in pages that are made when first needed: 2 MiB where all 2^24 numbers are used, 512 bytes for a few neighbours. Long ranges
-//! (deletes of what a grant left over) are kept as such.
+//! The set is a bitmap whose pages are allocated on demand. It takes 512 bytes for a few adjacent numbers, and 2 MiB if
+//! all 2^24 numbers are used. Long ranges, such as the deleted unused ids of a grant, are stored as ranges.
 
 use std::collections::BTreeMap;
 
-/// Bits of one page.
+/// Number of bits in a bitmap page.
 const PAGE_BITS: u32 = 4096;
 const WORDS: usize = (PAGE_BITS / 64) as usize;
 
-/// See the module.
+/// A sparse bitmap of local block numbers.
 #[derive(Default, Debug)]
 pub(crate) struct LocalSet {
     pages: BTreeMap<u32, Box<[u64; WORDS]>>,
-    /// First and count of ranges put in as such.
+    /// Long ranges as (first, count), which are not stored in the bitmap.
     ranges: Vec<(u32, u32)>,
 }
 
@@ -22,7 +22,7 @@ impl LocalSet {
         (local / PAGE_BITS, (local % PAGE_BITS / 64) as usize, 1 << (local % 64))
     }
 
-    /// Puts a number in; false where it was there.
+    /// Inserts a number. Returns false if it was already present.
     pub(crate) fn insert(&mut self, local: u32) -> bool {
         let (page, word, bit) = Self::split(local);
         let page = self.pages.entry(page).or_insert_with(|| Box::new([0; WORDS]));
@@ -32,7 +32,7 @@ impl LocalSet {
         new && !self.in_range(local)
     }
 
-    /// Puts `count` numbers from `first` on in.
+    /// Inserts `count` numbers starting at `first`.
     pub(crate) fn insert_range(&mut self, first: u32, count: u32) {
         if count > PAGE_BITS {
             self.ranges.push((first, count));
@@ -43,7 +43,7 @@ impl LocalSet {
         }
     }
 
-    /// Takes a number out that was put in alone.
+    /// Removes a number. Has no effect on numbers that are stored as part of a long range.
     pub(crate) fn remove(&mut self, local: u32) {
         let (page, word, bit) = Self::split(local);
         if let Some(word) = self.pages.get_mut(&page).and_then(|page| page.get_mut(word)) {
@@ -51,7 +51,7 @@ impl LocalSet {
         }
     }
 
-    /// Whether a number is in it.
+    /// Returns whether the set contains a number.
     pub(crate) fn contains(&self, local: u32) -> bool {
         let (page, word, bit) = Self::split(local);
         self.pages.get(&page).and_then(|page| page.get(word)).is_some_and(|word| word & bit != 0)

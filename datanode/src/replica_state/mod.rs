@@ -1,12 +1,13 @@
-//! A replica in memory.
+//! The in-memory state of a replica.
 //!
 //! ```text
-//!            told to close           nothing in flight, no block open
+//!           close requested           no job in flight, no open block
 //!   Open ───────────────▶ Closing ───────────────────────────────────▶ Finishing ──▶ Closed
 //!    └──── a restart ────────▲
 //! ```
-//! Two locks, never held over disk work: `state` is what writers are judged by; `totals` is what the index says of its segments, changed with the
-//! index (`index::edit`). Where both are needed, `state` is taken first.
+//! A replica's data has two locks, and neither is held during disk I/O. `state` determines which writes are accepted.
+//! `totals` mirrors the index's counts and segment rows, and changes together with the index (`index::edit`). Code that
+//! needs both locks takes `state` first.
 
 mod local_set;
 
@@ -25,56 +26,60 @@ use crate::format::manifest::Damage;
 use crate::format::row::{CountsRow, SegmentRow};
 use crate::types::{Durability, ReplicaReport, ReplicaState};
 
-/// How far its life is.
+/// The life cycle phase of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Phase {
-    /// Takes blocks.
+    /// Accepts new blocks.
     Open,
-    /// Takes no new blocks. `told` by the SCM, or else only restarted.
+    /// Rejects new blocks. `requested` is true if the SCM or a quarantine asked for the close, and false if, for
+    /// example, the datanode only restarted.
     Closing { told: bool },
-    /// Open blocks are dropped, segments ended: a matter of milliseconds.
+    /// Open blocks are being discarded and segments ended. This takes milliseconds.
     Finishing,
-    /// Takes deletes, and seals of final blocks.
+    /// Accepts deletes, and seals of final blocks.
     Closed,
 }
 
-/// How far its removal is.
+/// The progress of a replica's removal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Leaving {
-    /// It stays.
+    /// The replica is not being removed.
     No,
-    /// It takes nothing more; what is in flight is waited for.
+    /// The replica rejects new jobs and waits for the jobs in flight.
     Asked,
-    /// The lanes end what they have of it.
+    /// The writer threads are ending the replica's segments.
     Ending,
 }
 
-/// What writers are judged by.
+/// The state that determines which writes a replica accepts.
 #[derive(Debug)]
 pub(crate) struct State {
     pub phase: Phase,
-    /// It is on disk: the first block makes it.
+    /// Whether the replica's directory and manifest exist. The first record creates them.
     pub made: bool,
     pub epoch: u32,
     pub members: Vec<DatanodeId>,
-    /// Why it is quarantined.
+    /// The corruption for which the replica is quarantined, if any.
     pub unhealthy: Option<Damage>,
-    /// It is being copied from elsewhere: nobody is told of it yet.
+    /// Whether the replica is still being copied here. It is not reported to the SCM until the copy is complete.
     pub importing: bool,
     pub leaving: Leaving,
-    /// It is about to be served from another disk volume: deletes and seals are to come again.
+    /// Whether the replica is about to switch to another disk volume. Deletes and seals are rejected and must be
+    /// retried.
     pub moving: bool,
-    /// Puts, chunks, finishes and seals that are queued.
+    /// Number of queued puts, chunks, finishes and seals.
     pub in_flight: u32,
-    /// Blocks whose ids this process took into use; kept while it takes blocks.
+    /// Block ids that this process has reserved for writes. Cleared when the replica closes.
     seen: LocalSet,
-    /// Blocks that it was told to delete, as long. Apart from `seen`: what is in it stays, also where a put of before fails and gives its id back.
+    /// Block ids that were deleted. Cleared when the replica closes. Separate from `seen`, so that an id stays deleted
+    /// even if an earlier put fails and releases it.
     deleted: LocalSet,
     /// Blocks being written in chunks, by local number.
     pub writing: BTreeMap<u32, Arc<OpenBlock>>,
-    /// When it was recovered, which is when its unfinished blocks of before are taken to have grown.
+    /// The time of recovery, which counts as the last write to the unfinished blocks from before the restart.
     pub since_ms: u64,
-    /// The SCM closed it and did not name this datanode as a member, so no writer will come back for an open block.
+    /// Whether the SCM closed the container without listing this datanode as a member. In that case, no client will
+    /// return to finish or seal an open block.
     pub is_dropped: bool,
     /// See [`ReplicaReport::merged`].
     pub merged: u32,
@@ -82,33 +87,33 @@ pub(crate) struct State {
     pub revision: u32,
 }
 
-/// A segment as the index knows it.
+/// The in-memory copy of a segment's index row, and its type.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Segment {
-    /// Payloads begin at pages (the bulk lane's).
+    /// Whether this is a bulk segment, whose payloads are page-aligned.
     pub paged: bool,
-    /// A lane appends to it.
+    /// Whether a writer thread is appending to the segment.
     pub active: bool,
     pub row: SegmentRow,
 }
 
-/// What the index says in sum. Invariant: equals the sums over its rows.
+/// A replica's totals and segments. Invariant: the totals equal the sums over the replica's index rows.
 #[derive(Default, Debug)]
 pub(crate) struct Totals {
     pub segments: BTreeMap<u32, Segment>,
     pub counts: CountsRow,
-    /// Changes of the digest while it is being computed.
+    /// Changes to the digest that accumulate while the digest is being computed.
     pub digest_delta: Option<Digest>,
-    /// No segment ever had this number or a higher one.
+    /// The number of the next segment. No segment has ever had this number or a higher one.
     pub next_segment: u32,
-    /// `counts.used` when it was last reported.
+    /// The value of `counts.used` in the last report.
     pub reported_used: u64,
-    /// Of segments that compaction wrote: the bytes that do not count as live although every rewrite keeps them.
+    /// For each segment that compaction wrote, the bytes that do not count as live although every rewrite keeps them.
     pub overhead: BTreeMap<u32, u64>,
 }
 
 impl Totals {
-    /// A number for a new segment.
+    /// Registers a new segment and returns its number.
     pub(crate) fn allocate(&mut self, paged: bool, active: bool) -> u32 {
         let number = self.next_segment;
         self.next_segment += 1;
@@ -117,21 +122,21 @@ impl Totals {
     }
 }
 
-/// A replica.
+/// This datanode's replica of a container.
 #[derive(Debug)]
 pub(crate) struct Replica {
     pub id: ContainerId,
-    /// Index of its volume.
+    /// Index of the replica's disk volume in the configuration.
     pub volume: usize,
     pub dir: PathBuf,
     pub state: Mutex<State>,
     pub totals: Mutex<Totals>,
-    /// Held while it is made on disk, or its manifest is rewritten.
+    /// Held while the replica is created on disk or its manifest is rewritten.
     pub manifest: Mutex<()>,
 }
 
 impl Replica {
-    /// One that is not on disk yet.
+    /// Creates an open replica that is not on disk yet.
     pub(crate) fn new(id: ContainerId, volume: usize, dir: PathBuf, epoch: u32, members: Vec<DatanodeId>) -> Self {
         let state = State {
             phase: Phase::Open,
@@ -155,7 +160,7 @@ impl Replica {
         Self { id, volume, dir, state: Mutex::new(state), totals: Mutex::new(totals), manifest: Mutex::new(()) }
     }
 
-    /// One that is to become the same on another disk volume, and nothing of it is there yet.
+    /// Creates an empty, importing replica as the target for a copy of this one on another disk volume.
     pub(crate) fn copy_on(&self, volume: usize, dir: PathBuf) -> Self {
         let copy = {
             let state = self.state.lock();
@@ -168,13 +173,14 @@ impl Replica {
         copy
     }
 
-    /// Whether it was made by closing it, or by a delete, without knowing whether there was another.
+    /// Returns whether this is a placeholder: an empty replica that a close or a delete created without knowing whether
+    /// an earlier replica existed.
     pub(crate) fn is_hollow(&self) -> bool {
         let is_empty = self.totals.lock().counts.blocks == 0;
         is_empty && self.state.lock().members.is_empty()
     }
 
-    /// Of two replicas of a container, the one that ranks higher counts.
+    /// Returns a sort key for duplicate replicas of a container. The datanode uses the replica with the higher rank.
     pub(crate) fn rank(&self) -> impl Ord + use<> {
         let is_hollow = self.is_hollow();
         let state = self.state.lock();
@@ -182,12 +188,14 @@ impl Replica {
         (!is_hollow, is_closed, state.epoch, is_sound, self.totals.lock().counts.delete_sequence)
     }
 
-    /// Place of `datanode` among the members that it was made with, from 1: the shard that it is, where there are any. 0 = not known.
+    /// Returns the 1-based position of `datanode` among the replica's members, or 0 if unknown. In an erasure-coded
+    /// container, this is the shard number.
     pub(crate) fn place(&self, datanode: DatanodeId) -> u32 {
         self.state.lock().place(datanode)
     }
 
-    /// As the SCM is told by `datanode`; `None` before it is on disk and whole.
+    /// Returns the report that `datanode` sends to the SCM, or `None` if the replica is not on disk yet, or is being
+    /// imported or removed.
     pub(crate) fn report(&self, datanode: DatanodeId) -> Option<ReplicaReport> {
         let state = self.state.lock();
         if !state.made || state.importing || state.leaving != Leaving::No {
@@ -217,18 +225,18 @@ impl Replica {
         })
     }
 
-    /// Where segment `number` lies.
+    /// Returns the path of segment `number`.
     pub(crate) fn segment_path(&self, number: u32, paged: bool) -> PathBuf {
         self.dir.join(segment_name(number, paged))
     }
 }
 
-/// File name of a segment: its number in hexadecimal, and whose lane it is.
+/// Returns a segment's file name: its number in hexadecimal, and its type as the extension.
 pub(crate) fn segment_name(number: u32, paged: bool) -> String {
     format!("{number:08x}.{}", if paged { "bulk" } else { "small" })
 }
 
-/// Number and lane of a segment's file name.
+/// Parses a segment's file name into its number and whether it is a bulk segment.
 pub(crate) fn parse_segment_name(name: &str) -> Option<(u32, bool)> {
     let (number, lane) = name.split_once('.')?;
     let paged = match lane {
@@ -245,22 +253,24 @@ impl State {
         self.members.iter().position(|member| *member == datanode).map_or(0, |at| at as u32 + 1)
     }
 
-    /// Whether blocks may be damaged or missing. None can be in a closed replica that knew all of its blocks and was told to delete every one.
+    /// Returns whether blocks may be corrupt or missing. This is false for a quarantined, closed replica whose index
+    /// listed all its blocks, once all of them have been deleted.
     fn is_damaged(&self, counts: &CountsRow) -> bool {
         let is_emptied =
             self.phase == Phase::Closed && counts.delete_sequence > 0 && counts.blocks == 0 && counts.used == 0;
-        // A hollow one has no members, and does not know what there was.
+        // A placeholder replica has no members, and does not know which blocks the container had.
         self.unhealthy.as_ref().is_some_and(|damage| !is_emptied || !damage.lists_all || self.members.is_empty())
     }
 
-    /// Whether a new block, or more of an open one, may come under `epoch`.
+    /// Checks that the replica accepts a write under `epoch`: a new block if `is_new_block`, or else more data for an
+    /// open block.
     ///
     /// # Errors
-    /// `ContainerNotOpen`, `StaleEpoch`.
+    /// `ContainerNotOpen` or `StaleEpoch`.
     pub(crate) fn check_write(&self, container: ContainerId, epoch: u32, new: bool) -> Result<(), Error> {
         let not_open = |why: String| Err(Error::new(ErrorCode::ContainerNotOpen, why));
         if let Some(damage) = &self.unhealthy {
-            return not_open(format!("container {container} is quarantined here: {}", damage.why));
+            return not_open(format!("the replica of container {container} is quarantined: {}", damage.why));
         }
         if self.leaving != Leaving::No {
             return not_open(format!("the replica of container {container} is being removed"));
@@ -269,20 +279,20 @@ impl State {
             Phase::Open => {}
             Phase::Closing { .. } if !new => {}
             Phase::Closing { .. } => {
-                return not_open(format!("container {container} is closing and takes no new block"));
+                return not_open(format!("container {container} is closing and accepts no new blocks"));
             }
             Phase::Finishing | Phase::Closed => return not_open(format!("container {container} is closed")),
         }
         if new && epoch < self.epoch {
             return Err(Error::new(
                 ErrorCode::StaleEpoch,
-                format!("container {container} is at epoch {}, the writer at {epoch}", self.epoch),
+                format!("stale epoch {epoch}: container {container} is at epoch {}", self.epoch),
             ));
         }
         Ok(())
     }
 
-    /// Checks that a merge may add blocks: the replica is closed, undamaged, and stays on its disk volume.
+    /// Checks that a merge may add blocks: the replica is closed, not corrupt, and stays on its disk volume.
     ///
     /// # Errors
     /// `ContainerNotOpen`.
@@ -298,17 +308,17 @@ impl State {
         Err(Error::new(ErrorCode::ContainerNotOpen, text))
     }
 
-    /// Takes a block's id into use; false where it was, or is spent.
+    /// Reserves a block id for a write. Returns false if the id was already reserved or deleted.
     pub(crate) fn take_id(&mut self, block: BlockId) -> bool {
         !self.deleted.contains(block.local()) && self.seen.insert(block.local())
     }
 
-    /// What a block's id was taken for did not come to be: it may be used after all.
+    /// Releases a block id after a failed write, so that it can be used again.
     pub(crate) fn give_id_back(&mut self, block: BlockId) {
         self.seen.remove(block.local());
     }
 
-    /// Spends the ids of `count` blocks from `first` on, and fails those that are being written.
+    /// Marks `count` block ids starting at `first` as deleted, and fails any open writes of these blocks.
     pub(crate) fn delete_ids(&mut self, first: u32, count: u32) {
         if self.phase < Phase::Finishing {
             self.deleted.insert_range(first, count);
@@ -322,21 +332,21 @@ impl State {
         }
     }
 
-    /// No block is taken any more, so that nobody asks which were.
+    /// Marks the replica as closed and frees the id sets, which only writes of new blocks need.
     pub(crate) fn close(&mut self) {
         self.phase = Phase::Closed;
         (self.seen, self.deleted) = Default::default();
     }
 }
 
-/// Who may still append.
+/// The state of the client that writes an open block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum WriterState {
-    /// The writer is there.
+    /// The client is connected.
     Present,
-    /// Its connection broke; someone may seal what it wrote.
+    /// The connection was lost. A client may still seal the data written so far.
     Gone,
-    /// It gave up.
+    /// The client abandoned the block.
     Abandoned,
 }
 
@@ -349,38 +359,39 @@ pub(crate) struct OpenBlock {
     pub state: Mutex<OpenState>,
 }
 
-/// Of an [`OpenBlock`]; `submitted` and what follows are the writer's, `written` is the lane's.
+/// The progress of an [`OpenBlock`]. The client's request handler updates `submitted`, `crc` and `ended`; the writer
+/// thread updates `written`.
 #[derive(Debug)]
 pub(crate) struct OpenState {
-    /// Bytes handed to the lane.
+    /// Number of bytes submitted to the writer thread.
     pub submitted: u64,
-    /// CRC32C of these.
+    /// CRC32C of the submitted bytes.
     pub crc: u32,
-    /// The last chunk was no whole number of windows: nothing may follow.
+    /// Whether the last chunk ended within a checksum window, in which case no chunk may follow.
     pub ended: bool,
-    /// Bytes in the segment and the index.
+    /// Number of bytes written to the segment and the index.
     pub written: u64,
-    /// Why nothing that is queued or comes succeeds any more.
+    /// The error with which all queued and future jobs of the block fail.
     pub failed: Option<Error>,
-    /// Why nothing that comes is taken; what is queued is.
+    /// The error with which future jobs are rejected. Jobs that are already queued still run.
     pub fenced: Option<Error>,
     pub writer: WriterState,
-    /// When a chunk was last handed in.
+    /// The time at which the last chunk was submitted, in UTC milliseconds.
     pub grown_ms: u64,
 }
 
 impl OpenState {
-    /// Returns the state of a block without bytes whose writer is present.
+    /// Returns the state of an empty block whose client is connected.
     pub(crate) fn new(now_ms: u64) -> Self {
         let writer = WriterState::Present;
         Self { submitted: 0, crc: 0, ended: false, written: 0, failed: None, fenced: None, writer, grown_ms: now_ms }
     }
 }
 
-/// Datanodes of a container from the wire.
+/// Parses a container's member datanode IDs from their wire format.
 ///
 /// # Errors
-/// `InvalidArgument` where one is not 16 bytes.
+/// `InvalidArgument` if an ID is not 16 bytes long.
 pub(crate) fn members(wire: &[Bytes]) -> Result<Vec<DatanodeId>, Error> {
     wire.iter().map(|bytes| DatanodeId::from_slice(bytes)).collect()
 }

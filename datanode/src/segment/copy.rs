@@ -1,4 +1,5 @@
-//! What a closed replica has on one disk volume, made once more on another: its segments byte for byte, so that the rows that say where blocks lie stay true, and these rows.
+//! Copies a closed replica's segments and index rows to another disk volume. Segments are copied byte for byte, so the
+//! record locations in the rows stay valid.
 
 use std::io;
 use std::ops::Bound;
@@ -15,32 +16,32 @@ use crate::format::row::container_rows;
 use crate::index::failed;
 use crate::replica_state::Segment;
 
-/// Bytes copied at a time.
+/// Number of bytes copied per read.
 const COPY_BYTES: usize = 1 << 20;
-/// Zeros of this length are not written: most are pages that were given back.
+/// Runs of zeros of this length are not written, because most of them are punched holes.
 const HOLE_BYTES: usize = 64 << 10;
-/// Rows written at a time.
+/// Number of rows written per batch.
 const ROWS_STEP: usize = 4096;
 
 const _: () = assert!(COPY_BYTES.is_multiple_of(HOLE_BYTES) && HOLE_BYTES.is_multiple_of(DIRECT_ALIGN));
 
-/// Why there is none.
+/// The reason why a copy did not complete.
 #[derive(Debug)]
 pub(crate) enum Failed {
-    /// The store stops, or who asked for it does.
+    /// The store is shutting down, or the caller canceled the copy.
     Stopped,
     /// The original cannot be read.
     Original(Error),
     /// The copy cannot be written or read.
     Copy(Error),
-    /// This block does not read as it was written: where it is damaged, a look at the original tells.
+    /// This block of the copy failed verification. Verifying the original shows which side is corrupt.
     Damaged(BlockId),
 }
 
-/// Told of bytes that were read or written; says whether to stop.
+/// A throttling callback. It receives the number of bytes just read or written, and returns true to stop.
 pub(crate) type Pace<'a> = dyn FnMut(u64) -> bool + 'a;
 
-/// Copies the ended segments that `copy` has not, durably.
+/// Durably copies the ended segments that `copy` does not have yet.
 pub(crate) fn copy_segments(original: &Source<'_>, copy: &Source<'_>, pace: &mut Pace<'_>) -> Result<(), Failed> {
     let segments = original.replica.totals.lock().segments.clone();
     let known = copy.replica.totals.lock().segments.clone();
@@ -51,7 +52,8 @@ pub(crate) fn copy_segments(original: &Source<'_>, copy: &Source<'_>, pace: &mut
         copy_segment(original, copy, number, segment, pace)?;
     }
     let synced = copy.volume.disk.sync_dir(&copy.replica.dir);
-    synced.map_err(|error| Failed::Copy(copy.volume.error(format_args!("sync a replica's folder: {error}"))))
+    synced
+        .map_err(|error| Failed::Copy(copy.volume.error(format_args!("failed to sync a replica's directory: {error}"))))
 }
 
 fn copy_segment(
@@ -73,7 +75,8 @@ fn copy_segment(
         let read = fill(&*from, &mut bytes, at).map_err(|error| Failed::Original(original.read_error(&error)))?;
         let count = (length - at).min(read as u64) as usize;
         if count == 0 {
-            let text = format!("container {}: segment {number} ends at {at}, not {length}", original.replica.id);
+            let text =
+                format!("segment {number} of container {} has {at} bytes, expected {length}", original.replica.id);
             return Err(Failed::Original(Error::new(ErrorCode::Corrupt, text)));
         }
         let (pages, rest) = bytes[..count].split_at(count - count % DIRECT_ALIGN);
@@ -85,10 +88,11 @@ fn copy_segment(
         }
     }
     file.set_len(length).map_err(not_written)?;
-    file.sync_data().map_err(|error| Failed::Copy(copy.volume.error(format_args!("sync a copied segment: {error}"))))
+    file.sync_data()
+        .map_err(|error| Failed::Copy(copy.volume.error(format_args!("failed to sync a copied segment: {error}"))))
 }
 
-/// Writes all but long zeros.
+/// Writes `bytes` at position `at`, leaving holes in place of long runs of zeros.
 fn write_sparse(file: &dyn DiskFile, bytes: &[u8], at: u64) -> io::Result<()> {
     let is_hole = |piece: &&[u8]| piece.len() == HOLE_BYTES && piece.iter().all(|byte| *byte == 0);
     let mut from = 0;
@@ -104,7 +108,7 @@ fn write_sparse(file: &dyn DiskFile, bytes: &[u8], at: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads all blocks of the copy from its disk, and compares them with their checksums.
+/// Reads all blocks of the copy back from disk, and verifies their checksums.
 pub(crate) fn read_back(original: &Source<'_>, copy: &Source<'_>, pace: &mut Pace<'_>) -> Result<(), Failed> {
     let mut wrong = None;
     let read = Checker::new(Depth::All).replica(original, copy, pace, |block, _| wrong = wrong.or(Some(block)));
@@ -116,7 +120,7 @@ pub(crate) fn read_back(original: &Source<'_>, copy: &Source<'_>, pace: &mut Pac
     }
 }
 
-/// Copies the rows and totals of a replica that nobody changes meanwhile. Not durable.
+/// Copies a replica's index rows and totals, without flushing the index. The replica must not change in the meantime.
 pub(crate) fn copy_rows(original: &Source<'_>, copy: &Source<'_>) -> Result<(), Failed> {
     for (table, start, end) in container_rows(original.replica.id) {
         let unreadable = |error| Failed::Original(failed(error));
@@ -136,7 +140,7 @@ pub(crate) fn copy_rows(original: &Source<'_>, copy: &Source<'_>) -> Result<(), 
     }
     let (from, mut to) = (original.replica.totals.lock(), copy.replica.totals.lock());
     (to.counts, to.next_segment) = (from.counts, from.next_segment);
-    // Some of their blocks may have been deleted since they were copied.
+    // Refresh the segment rows, because blocks may have been deleted since the segments were copied.
     for (number, segment) in &mut to.segments {
         if let Some(now) = from.segments.get(number) {
             segment.row = now.row;

@@ -12,7 +12,8 @@ use ozone_common::id::ContainerId;
 
 use crate::format::record::{Header, Kind, RECORD_ALIGN};
 
-/// Appends the record that ends a segment at `length`, all before which is durable, and makes it durable. Gives where it ends.
+/// Appends an `End` record at position `length`, syncs it, and returns the segment's new length. All bytes before
+/// `length` must already be durable.
 pub(crate) fn write_end(file: &dyn DiskFile, container: ContainerId, segment: u32, length: u64) -> io::Result<u64> {
     debug_assert!(length.is_multiple_of(RECORD_ALIGN));
     let header = Header::of_segment(Kind::End, container, segment, length, length, 0);

@@ -1,10 +1,12 @@
-//! Reads: from a row of the index to bytes and their checksums.
+//! Reads the data and checksums of a block, given its index row.
 //!
-//! Records are read with their headers, whose own checksum is verified here; payload is verified by the reader at the other end, except
-//! where a cut makes a checksum necessary that nobody has stored.
+//! This module reads each record with its header, and verifies the header's checksum. The client verifies the payload.
+//! The exception is a truncated checksum window that has no stored checksum: this module verifies the full window
+//! before it computes the new checksum.
 //!
-//! Blocks of several chunks are read past the page cache, as they were written: to fill it costs more than the read, and what it drove out
-//! for them is what small reads need. Where a part of a chunk is wanted, the page cache is asked: footers are read again and again.
+//! Whole chunks of multi-chunk blocks are read with direct I/O, as they were written. Filling the page cache would cost
+//! more than the read itself, and would evict the data that small reads need. Partial chunks are read through the page
+//! cache, because clients read ranges such as file footers repeatedly.
 
 use std::io::{self, IoSliceMut};
 use std::sync::Arc;
@@ -26,24 +28,24 @@ use crate::types::{Piece, Read};
 use crate::volume::DiskVolume;
 
 const WINDOW: u64 = BYTES_PER_CHECKSUM as u64;
-/// A record without pages of its own is read in one go up to this, header and payload.
+/// Maximum size of a block's first record, including its header, that is fetched with a single read.
 const WHOLE_READ_MAX: u64 = 128 << 10;
-/// LIMIT: bytes of a piece.
+/// LIMIT: maximum number of bytes in one fragment of a read.
 const PIECE_MAX: u64 = 1 << 20;
 
-/// A record with bytes of a block, and what the index has it say.
+/// A record that contains data of a block, as the index describes it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Record {
-    /// Where in the block its bytes begin.
+    /// Offset of the payload within the block.
     pub offset: u64,
     pub place: Place,
-    /// How many there are.
+    /// Length of the payload in bytes.
     pub length: u32,
-    /// CRC32C of the block up to their end; not known of a block in one record that was cut.
+    /// CRC32C of the block up to the end of the payload. Unknown for a truncated single-record block.
     pub block_crc: Option<u32>,
 }
 
-/// Where records are read from.
+/// Reads records from the segments of a replica on a disk volume.
 pub(crate) struct Source<'a> {
     pub volume: &'a DiskVolume,
     pub replica: &'a Replica,
@@ -51,13 +53,13 @@ pub(crate) struct Source<'a> {
 
 impl Source<'_> {
     fn corrupt(&self, block: BlockId, what: &str) -> Error {
-        Error::new(ErrorCode::Corrupt, format!("block {block}: {what}"))
+        Error::new(ErrorCode::Corrupt, format!("block {block} is corrupt: {what}"))
     }
 
     fn file(&self, segment: u32) -> Result<(Arc<dyn DiskFile>, bool), Error> {
         let paged = self.replica.totals.lock().segments.get(&segment).map(|segment| segment.paged);
         let gone =
-            || Error::new(ErrorCode::Corrupt, format!("container {}: segment {segment} is gone", self.replica.id));
+            || Error::new(ErrorCode::Corrupt, format!("segment {segment} of container {} not found", self.replica.id));
         let paged = paged.ok_or_else(gone)?;
         match self.volume.files.get(self.replica, segment, paged) {
             Ok(file) => Ok((file, paged)),
@@ -66,31 +68,32 @@ impl Source<'_> {
         }
     }
 
-    /// A segment's file, to be read past the page cache.
+    /// Returns a segment's file, opened for direct I/O.
     ///
     /// # Errors
-    /// `Corrupt` where it is gone; `VolumeFailed`.
+    /// `Corrupt` if the segment is missing, or `VolumeFailed`.
     pub(super) fn direct(&self, segment: u32) -> Result<Arc<dyn DiskFile>, Error> {
         let (_, paged) = self.file(segment)?;
         self.volume.files.get_direct(self.replica, segment, paged).map_err(|error| self.read_error(&error))
     }
 
-    /// A bad sector is damage of this replica; that is written down, and a disk that cannot even do that has failed.
+    /// Converts a read error. A bad sector counts as corruption of this replica only; the volume fails later if it
+    /// cannot even record the quarantine.
     pub(super) fn read_error(&self, error: &io::Error) -> Error {
         match is_unreadable(error) {
-            true => Error::new(ErrorCode::Corrupt, format!("container {} cannot be read: {error}", self.replica.id)),
+            true => Error::new(ErrorCode::Corrupt, format!("failed to read container {}: {error}", self.replica.id)),
             false => self.volume.access_error(&format!("read container {}", self.replica.id), error),
         }
     }
 
-    /// Reads and checks the header of the record of `block` at `place`, waiting for the disk.
+    /// Reads and validates the header of the record of `block` at `location`. Blocks on disk I/O.
     pub(crate) fn header(&self, block: BlockId, place: Place, length: u32) -> Result<Header, Error> {
         let (file, _) = self.file(place.segment)?;
         let mut bytes = vec![0; HEADER_BYTES + 4 * (length as usize).div_ceil(BYTES_PER_CHECKSUM)];
         match file.read_exact_at(&mut bytes, place.position) {
             Ok(()) => self.decode(&bytes, block, place),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Err(self.corrupt(block, "its segment ends before it"))
+                Err(self.corrupt(block, "the segment ends before the record"))
             }
             Err(error) => Err(self.read_error(&error)),
         }
@@ -99,27 +102,27 @@ impl Source<'_> {
     pub(super) fn decode(&self, bytes: &[u8], block: BlockId, place: Place) -> Result<Header, Error> {
         let header = Header::decode(bytes, self.replica.id, place.segment, place.position);
         header.filter(|header| header.block == block && header.kind.has_payload()).ok_or_else(|| {
-            self.corrupt(block, &format!("no record of it at {} of segment {}", place.position, place.segment))
+            self.corrupt(block, &format!("no valid record at position {} of segment {}", place.position, place.segment))
         })
     }
 
-    /// Bytes `from..to` of a record's payload, waiting for the disk.
+    /// Reads bytes `from..to` of a record's payload. Blocks on disk I/O.
     fn payload(&self, header: &Header, from: u64, to: u64) -> Result<Vec<u8>, Error> {
         let (file, _) = self.file(header.segment)?;
         let mut bytes = vec![0; (to - from) as usize];
         match file.read_exact_at(&mut bytes, header.payload_start() + from) {
             Ok(()) => Ok(bytes),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Err(self.corrupt(header.block, "its segment ends within it"))
+                Err(self.corrupt(header.block, "the segment ends within the payload"))
             }
             Err(error) => Err(self.read_error(&error)),
         }
     }
 
-    /// The first window of a record's payload that is not what its checksum says, as an offset in the payload.
+    /// Returns the payload offset of the first checksum window that fails verification, if any.
     ///
     /// # Errors
-    /// Where it cannot be read.
+    /// Fails if the payload cannot be read.
     pub(crate) fn first_bad_window(&self, header: &Header) -> Result<Option<u64>, Error> {
         for (number, crc) in header.words.iter().enumerate() {
             let from = number as u64 * WINDOW;
@@ -131,10 +134,10 @@ impl Source<'_> {
         Ok(None)
     }
 
-    /// The records of a block that hold its bytes.
+    /// Returns the records that contain a block's data, in order.
     ///
     /// # Errors
-    /// `Corrupt` where they do not make up what its row says; `VolumeFailed`.
+    /// `Corrupt` if the records do not match the block's row, or `VolumeFailed`.
     pub(crate) fn records(&self, block: BlockId, row: &BlockRow) -> Result<Vec<Record>, Error> {
         let crc = row.cut.is_none().then_some(row.crc);
         let records = match row.body {
@@ -150,7 +153,7 @@ impl Source<'_> {
         let mut end = 0;
         for record in &records {
             if record.offset != end {
-                return Err(self.corrupt(block, &format!("nothing is known of its bytes from {end} on")));
+                return Err(self.corrupt(block, &format!("the index has no chunk at offset {end}")));
             }
             end += u64::from(record.length);
         }
@@ -159,13 +162,14 @@ impl Source<'_> {
             || !ends_there
             || records.last().is_some_and(|last| crc.is_some() && last.block_crc != crc)
         {
-            return Err(self.corrupt(block, "its records are not those of what the index says of it"));
+            return Err(self.corrupt(block, "its chunks do not match the length or checksum in the index"));
         }
         Ok(records)
     }
 }
 
-/// CRC32C of the first `length` bytes of a block that holds more, and of the last window of these. What is cut through is verified.
+/// Computes the checksums of a block truncated to `length` bytes: the CRC32C of the whole block, and that of its last
+/// window. Verifies the window that the truncation splits.
 pub(crate) fn cut_checksum(
     source: &Source<'_>,
     block: BlockId,
@@ -180,7 +184,7 @@ pub(crate) fn cut_checksum(
         Body::Whole(place) => (0, place, row.stored(), 0),
         Body::Pieces => {
             let index = &source.volume.index;
-            let missing = || source.corrupt(block, "a chunk is missing in the index");
+            let missing = || source.corrupt(block, "a chunk is missing from the index");
             let piece = index.piece_at(block, at)?.filter(|piece| piece.end() > at).ok_or_else(missing)?;
             let before = match piece.offset {
                 0 => 0,
@@ -198,7 +202,7 @@ pub(crate) fn cut_checksum(
         let from = whole * WINDOW;
         let window = source.payload(&header, from, (from + WINDOW).min(header.payload_bytes()))?;
         if header.words.get(whole as usize) != Some(&crc32c(&window)) {
-            return Err(source.corrupt(block, "a window that is to be cut is damaged"));
+            return Err(source.corrupt(block, "checksum mismatch in the window to be truncated"));
         }
         last = crc32c(window.get(..(kept - from) as usize).unwrap_or_default());
         words.push(last);
@@ -207,40 +211,40 @@ pub(crate) fn cut_checksum(
     Ok((if offset == 0 { crc } else { crc32c_combine(before, crc, kept) }, last))
 }
 
-/// What a plan keeps of the record it is in.
+/// The record that a [`BlockReader`] is currently reading.
 struct Current {
-    /// Where in the block its payload begins.
+    /// Offset of the payload within the block.
     offset: u64,
     header: Header,
 }
 
-/// The pieces of a read. See [`crate::store::ReadPlan`].
+/// Reads a range of a block as a sequence of fragments. See [`crate::store::ReadPlan`].
 pub(crate) struct Plan {
     volume: Arc<DiskVolume>,
     replica: Arc<Replica>,
     block: BlockId,
     row: BlockRow,
-    /// Records still to be read, last first.
+    /// The remaining records in reverse order, as (offset in the block, location, payload length).
     records: Vec<(u64, Place, u32)>,
     current: Option<Current>,
-    /// Where the next piece begins: at a window.
+    /// Offset of the next fragment, at a checksum window boundary.
     at: u64,
-    /// Up to here: the end of a window or of the block.
+    /// Offset at which the read ends: a window boundary or the end of the block.
     end: u64,
-    /// The length as committed.
+    /// The committed length of the block.
     block_length: u64,
 }
 
-/// Whether a read may wait.
+/// Whether a read may block on disk I/O.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Wait {
     Yes,
     No,
 }
 
-/// What stopped a read.
+/// The reason why a read returned no fragment.
 enum Stop {
-    /// It is not in the page cache, or not to be looked for there.
+    /// The data is not in the page cache, or must be read with direct I/O.
     NotCached,
     Failed(Error),
 }
@@ -252,28 +256,28 @@ impl From<Error> for Stop {
 }
 
 impl Plan {
-    /// Where its replica lies.
+    /// Returns the disk volume of the replica.
     pub(crate) fn volume(&self) -> &Arc<DiskVolume> {
         &self.volume
     }
 
-    /// Judges a read by the block's row.
+    /// Validates a read against the block's row, and looks up the records to read.
     pub(crate) fn new(volume: Arc<DiskVolume>, replica: Arc<Replica>, read: &Read) -> Result<Self, Error> {
         let Read { block, epoch, block_length, offset, length, .. } = *read;
-        let missing = |why: String| Error::new(ErrorCode::BlockNotFound, format!("block {block}: {why}"));
+        let missing = |why: String| Error::new(ErrorCode::BlockNotFound, format!("cannot read block {block}: {why}"));
         let end = offset.checked_add(length).filter(|end| length > 0 && *end <= block_length);
         let end = end.ok_or_else(|| {
-            Error::invalid(format!("bytes {offset}+{length} are not within block {block} of {block_length} bytes"))
+            Error::invalid(format!("range {offset}+{length} is empty or outside block {block} ({block_length} bytes)"))
         })?;
-        let row = volume.index.block(block)?.ok_or_else(|| missing("it is not here".into()))?;
+        let row = volume.index.block(block)?.ok_or_else(|| missing("not found on this datanode".into()))?;
         if !row.is_final {
-            return Err(missing("it was neither finished nor sealed here".into()));
+            return Err(missing("it is neither finished nor sealed on this datanode".into()));
         }
         if row.epoch < epoch {
-            return Err(missing(format!("it is here under epoch {}, not {epoch}", row.epoch)));
+            return Err(missing(format!("this replica has it under epoch {}, expected {epoch}", row.epoch)));
         }
         if u64::from(row.length) < block_length {
-            return Err(missing(format!("{} bytes of it are here, not {block_length}", row.length)));
+            return Err(missing(format!("this replica has only {} of {block_length} bytes", row.length)));
         }
         let at = offset / WINDOW * WINDOW;
         let end = end.next_multiple_of(WINDOW).min(block_length);
@@ -287,7 +291,7 @@ impl Plan {
         Ok(Self { volume, replica, block, row, records, current: None, at, end, block_length })
     }
 
-    /// The next piece if it need not be waited for.
+    /// Returns the next fragment if it is in the page cache, and `None` otherwise.
     pub(crate) fn next_cached(&mut self, given: Option<&mut [u8]>) -> Result<Option<Piece>, Error> {
         match self.next(Wait::No, given) {
             Ok(piece) => Ok(Some(piece)),
@@ -296,10 +300,10 @@ impl Plan {
         }
     }
 
-    /// The next piece.
+    /// Returns the next fragment, blocking on disk I/O if needed.
     pub(crate) fn next_piece(&mut self, given: Option<&mut [u8]>) -> Result<Piece, Error> {
         self.next(Wait::Yes, given).map_err(|stop| match stop {
-            Stop::NotCached => Error::internal("a read that may wait did not"),
+            Stop::NotCached => Error::internal("a blocking read reported a page cache miss"),
             Stop::Failed(error) => error,
         })
     }
@@ -311,7 +315,7 @@ impl Plan {
     fn next(&mut self, wait: Wait, given: Option<&mut [u8]>) -> Result<Piece, Stop> {
         self.volume.check()?;
         if self.at >= self.end {
-            return Err(Error::internal("the last piece of the read was given").into());
+            return Err(Error::internal("the read has already returned all its data").into());
         }
         let ended = |current: &Current| current.offset + current.header.payload_bytes() <= self.at;
         if self.current.as_ref().is_some_and(ended) {
@@ -320,7 +324,7 @@ impl Plan {
         if self.current.is_some() {
             return self.continue_record(wait, given);
         }
-        let missing = || Stop::Failed(self.source().corrupt(self.block, "a chunk is missing in the index"));
+        let missing = || Stop::Failed(self.source().corrupt(self.block, "a chunk is missing from the index"));
         let (offset, place, stored) = *self.records.last().ok_or_else(missing)?;
         if offset > self.at || offset + u64::from(stored) <= self.at {
             return Err(missing());
@@ -344,17 +348,17 @@ impl Plan {
         self.continue_record(wait, given)
     }
 
-    /// Goes on to the record that begins with `bytes`.
+    /// Advances to the next record, whose header is at the start of `bytes`.
     fn begin(&mut self, offset: u64, place: Place, stored: u32, bytes: &[u8]) -> Result<Current, Error> {
         let header = self.source().decode(bytes, self.block, place)?;
         if header.length != stored {
-            return Err(self.source().corrupt(self.block, "its record has another length than the index"));
+            return Err(self.source().corrupt(self.block, "the record's length differs from the index"));
         }
         self.records.pop();
         Ok(Current { offset, header })
     }
 
-    /// A small record, header and payload with one read.
+    /// Reads the header and payload of a small record with a single read.
     fn whole(
         &mut self,
         file: &dyn DiskFile,
@@ -371,7 +375,7 @@ impl Plan {
         self.piece(&record, Bytes::from(bytes).slice(skip..).into(), 0, end)
     }
 
-    /// A chunk, header and payload with one read past the page cache.
+    /// Reads the header and payload of a chunk with a single direct read.
     fn chunk(
         &mut self,
         offset: u64,
@@ -384,7 +388,8 @@ impl Plan {
         let from = place.position / page * page;
         let file = self.volume.files.get_direct(&self.replica, place.segment, true);
         let file = file.map_err(|error| self.source().read_error(&error))?;
-        // Pages that the chunk shares with its neighbours, which may be somebody else's, are read apart: the reader sees only what is the chunk's.
+        // The chunk shares its first and last pages with adjacent records, which may belong to other users. Read these
+        // pages into a separate buffer, so that the client sees only the chunk's bytes.
         let mut payload = Room::new(given, length);
         let (whole, rest) = payload.split_at_mut(length / DIRECT_ALIGN * DIRECT_ALIGN);
         let before = (extent.payload_start - from) as usize;
@@ -399,7 +404,7 @@ impl Plan {
 
     fn continue_record(&mut self, wait: Wait, given: Option<&mut [u8]>) -> Result<Piece, Stop> {
         let Some(current) = self.current.take() else {
-            return Err(Error::internal("a read lost its place").into());
+            return Err(Error::internal("the read has no current record").into());
         };
         let outcome = self.read_current(&current, wait, given);
         self.current = Some(current);
@@ -416,7 +421,8 @@ impl Plan {
         self.piece(current, data.freeze(), from, to)
     }
 
-    /// Bytes `from..to` of the current record's payload, with their checksums.
+    /// Builds a fragment from bytes `from..to` of the current record's payload and their checksums, and advances the
+    /// read.
     fn piece(&mut self, current: &Current, data: Placed, from: u64, to: u64) -> Result<Piece, Stop> {
         let first = (from / WINDOW) as usize;
         let count = (to - from).div_ceil(WINDOW) as usize;
@@ -436,7 +442,8 @@ impl Plan {
         Ok(piece)
     }
 
-    /// Checksum of the last window of a block that is committed at less than is here: the whole window is read and verified.
+    /// Computes the checksum of the last window of a block whose committed length is less than its stored length. Reads
+    /// and verifies the whole window.
     fn last_window_crc(&self) -> Result<u32, Stop> {
         Ok(cut_checksum(&self.source(), self.block, &self.row, self.block_length as u32)?.1)
     }
@@ -444,25 +451,26 @@ impl Plan {
     fn read(&self, file: &dyn DiskFile, bytes: &mut [u8], position: u64, wait: Wait) -> Result<(), Stop> {
         let outcome = match wait {
             Wait::Yes => file.read_exact_at(bytes, position).map(|()| true),
-            // A part only is in memory, or the file ends: the read that waits finds out.
+            // A short read means that the data is only partly cached or the file ends early. The blocking read will
+            // tell which.
             Wait::No => file.read_at_cached(bytes, position).map(|read| read == Some(bytes.len())),
         };
         self.filled(outcome)
     }
 
-    /// What came of a read: whether it was not waited for.
+    /// Converts the result of a file read, in which `Ok(false)` means a page cache miss.
     fn filled(&self, outcome: io::Result<bool>) -> Result<(), Stop> {
         match outcome {
             Ok(true) => Ok(()),
             Ok(false) => Err(Stop::NotCached),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Err(self.source().corrupt(self.block, "its segment ends before it does").into())
+                Err(self.source().corrupt(self.block, "the segment ends before the block does").into())
             }
             Err(error) => Err(self.source().read_error(&error).into()),
         }
     }
 
-    /// Which block, for reports of damage.
+    /// Returns the ID of the block, for corruption reports.
     pub(crate) fn block(&self) -> BlockId {
         self.block
     }

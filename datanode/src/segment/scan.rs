@@ -1,8 +1,10 @@
-//! Finding the records of a segment file, whatever a crash or a bad disk made of it.
+//! Scans the records of a segment file, tolerating crashes and disk errors.
 //!
-//! Two kinds of bad bytes are told apart by [`Header::durable_to`]: what lies below the `durable_to` of any record was synced once,
-//! so it is *damage*, and the records behind it count; what does not is a *torn tail*, never promised to anyone, and is cut off with all behind it.
-//! Payload is verified only from the last `durable_to` on, since only there a write may have been torn.
+//! [`Header::durable_to`] distinguishes two kinds of invalid bytes. Bytes below the `durable_to` of any record were
+//! once synced, so they are *corruption*, and the records after them remain valid. Other invalid bytes are a *torn
+//! tail*: they were never acknowledged as durable, and are dropped together with everything after them.
+//!
+//! The scan verifies payloads only from the highest `durable_to` on, because only those writes can be torn.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,32 +15,32 @@ use ozone_common::id::{BlockId, ContainerId};
 use crate::disk_error::is_unreadable;
 use crate::format::record::{HEADER_BYTES, Header, Kind, RECORD_ALIGN, SEGMENT_HEAD_BYTES, SegmentHead, WORDS_MAX};
 
-/// What is read of a file at a time.
+/// Number of bytes read from the file at a time.
 const READ_BYTES: usize = 64 << 10;
-/// What is given up where the disk does not give it.
+/// Granularity in bytes at which unreadable data is skipped.
 const PAGE_BYTES: usize = 4 << 10;
 const RECORD_HEAD_MAX: usize = HEADER_BYTES + 4 * WORDS_MAX;
 
 const _: () = assert!(RECORD_HEAD_MAX <= READ_BYTES);
 
-/// What a segment holds.
+/// The result of scanning a segment.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Scan {
-    /// From where the scan began, in order.
+    /// The valid records from the scan's start position on, in order.
     pub records: Vec<Header>,
-    /// Where the last good record ends: what follows is cut off.
+    /// End position of the last valid record. Recovery truncates the segment there.
     pub valid_end: u64,
-    /// Bytes of the file as it was found.
+    /// Length of the file at the time of the scan.
     pub length: u64,
-    /// The last record says that nothing follows.
+    /// Whether the last record is an `End` record.
     pub ended: bool,
-    /// What was found damaged, for people.
+    /// Human-readable descriptions of the corruption found.
     pub damage: Vec<String>,
-    /// The disk does not give all of it. What is missing is no torn tail: nothing may be cut off.
+    /// Whether part of the file is unreadable. The missing data is not a torn tail, so the file must not be truncated.
     pub is_unreadable: bool,
 }
 
-/// Which segment a file should be.
+/// The identity that a segment file's header and records must match.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Expected {
     pub container: ContainerId,
@@ -46,10 +48,11 @@ pub(crate) struct Expected {
     pub paged: bool,
 }
 
-/// Scans a segment from `from` on, which is 0 or where a record begins. `is_dead` tells blocks whose pages may have been given back.
+/// Scans a segment starting at `from`, which is 0 or the position of a record. `is_dead` returns true for blocks whose
+/// pages may have been hole-punched.
 ///
 /// # Errors
-/// Where the disk fails, other than that it has lost some sectors; or `is_dead` fails.
+/// Fails on any disk error except unreadable sectors, and if `is_dead` fails.
 pub(crate) fn scan<E: From<io::Error>>(
     file: &dyn DiskFile,
     expected: Expected,
@@ -63,7 +66,7 @@ pub(crate) fn scan<E: From<io::Error>>(
     if let Some(what) = check_head(&mut window, expected)? {
         scan.damage.push(what);
     }
-    // Where bad bytes begin, and how many records are before them.
+    // For each run of invalid bytes, its position and the number of records before it.
     let mut breaks = Vec::new();
     let mut at = from;
     while at < length {
@@ -84,7 +87,7 @@ pub(crate) fn scan<E: From<io::Error>>(
     let durable = scan.records.iter().map(|header| header.durable_to).max().unwrap_or(0);
     for (position, before) in breaks {
         if position < durable {
-            scan.damage.push(format!("bytes from {position} on of segment {} are no record", expected.segment));
+            scan.damage.push(format!("invalid record at position {position} of segment {}", expected.segment));
         } else {
             scan.records.truncate(before);
             break;
@@ -96,12 +99,12 @@ pub(crate) fn scan<E: From<io::Error>>(
     scan.valid_end = scan.records.last().map_or(from.min(length.next_multiple_of(RECORD_ALIGN)), Header::end);
     scan.ended = scan.records.last().is_some_and(|header| header.kind == Kind::End);
     if scan.records.is_empty() && from == SEGMENT_HEAD_BYTES {
-        // Nothing was ever promised of it.
+        // No write to this segment was ever acknowledged, so an invalid header is not corruption.
         scan.damage.clear();
     }
     if let Some(at) = window.lost {
         scan.is_unreadable = true;
-        scan.damage.push(format!("the disk does not give bytes from {at} on of segment {}", expected.segment));
+        scan.damage.push(format!("unreadable sector at position {at} of segment {}", expected.segment));
     }
     Ok(scan)
 }
@@ -109,17 +112,18 @@ pub(crate) fn scan<E: From<io::Error>>(
 fn check_head(window: &mut Window<'_>, expected: Expected) -> io::Result<Option<String>> {
     let right = SegmentHead { container: expected.container, segment: expected.segment, paged: expected.paged };
     let found = window.bytes(0, SEGMENT_HEAD_BYTES as usize)?.and_then(SegmentHead::decode);
-    Ok((found != Some(right)).then(|| format!("segment {} does not begin as it should", expected.segment)))
+    Ok((found != Some(right)).then(|| format!("segment {} has an invalid header", expected.segment)))
 }
 
-/// The first record from `durable` on whose payload is not what it says.
+/// Returns the index of the first record at or after position `durable` whose payload does not match its checksums.
 fn first_torn<E: From<io::Error>>(
     window: &mut Window<'_>,
     records: &[Header],
     durable: u64,
     is_dead: &mut impl FnMut(BlockId) -> Result<bool, E>,
 ) -> Result<Option<usize>, E> {
-    // What a seal cut off may have been given back, chunk by chunk. Where the chunks were not durable before, the seal lies behind them in the same segment.
+    // Chunks that a seal truncated may have been hole-punched. If such chunks were not durable before the seal, the
+    // seal follows them in the same segment.
     let seals = records.iter().filter(|header| header.kind == Kind::Seal);
     let ends: BTreeMap<BlockId, u32> = seals.map(|seal| (seal.block, seal.length)).collect();
     let is_cut_off = |header: &Header| {
@@ -140,14 +144,14 @@ fn first_torn<E: From<io::Error>>(
     Ok(None)
 }
 
-/// Whether the record that ends at `length` ends the segment.
+/// Returns whether the record that ends at `length` is an `End` record.
 pub(crate) fn is_ended(file: &dyn DiskFile, expected: Expected, length: u64) -> io::Result<bool> {
     let Some(at) = length.checked_sub(HEADER_BYTES as u64).filter(|at| *at >= SEGMENT_HEAD_BYTES) else {
         return Ok(false);
     };
     let mut bytes = [0; HEADER_BYTES];
     match file.read_exact_at(&mut bytes, at) {
-        // It was: nothing else lies behind what the index covers.
+        // Assume that the segment was ended, because it has no data beyond the part that the index covers.
         Err(error) if is_unreadable(&error) => return Ok(true),
         read => read?,
     }
@@ -155,18 +159,18 @@ pub(crate) fn is_ended(file: &dyn DiskFile, expected: Expected, length: u64) -> 
     Ok(header.is_some_and(|header| header.kind == Kind::End))
 }
 
-/// A stretch of the file in memory.
+/// A buffered reader for a segment file that tolerates unreadable sectors.
 struct Window<'a> {
     file: &'a dyn DiskFile,
     bytes: Vec<u8>,
     start: u64,
     length: u64,
-    /// Where the disk first did not give what lies there.
+    /// Position of the first unreadable page, if any.
     lost: Option<u64>,
 }
 
 impl Window<'_> {
-    /// Reads bytes; false where the disk does not give them all. Pages that it does not give are zeros then.
+    /// Fills `into` from position `at`. Returns false if some pages are unreadable, and fills those pages with zeros.
     fn read(&mut self, at: u64, into: &mut [u8]) -> io::Result<bool> {
         match self.file.read_exact_at(into, at) {
             Err(error) if is_unreadable(&error) => {}
@@ -184,7 +188,8 @@ impl Window<'_> {
         Ok(false)
     }
 
-    /// `count` bytes from `at` on, fewer at the end of the file; `None` where it ends before.
+    /// Returns `count` bytes starting at `at`, or fewer at the end of the file. Returns `None` if `at` is at or past
+    /// the end.
     fn bytes(&mut self, at: u64, count: usize) -> io::Result<Option<&[u8]>> {
         let count = count.min(self.length.saturating_sub(at) as usize);
         if count == 0 {
@@ -201,7 +206,7 @@ impl Window<'_> {
         Ok(self.bytes.get(from..from + count))
     }
 
-    /// The record at `at`, with its payload within the file.
+    /// Returns the record at `at` if its header is valid and its payload is within the file.
     fn record(&mut self, expected: Expected, at: u64) -> io::Result<Option<Header>> {
         let length = self.length;
         let Some(bytes) = self.bytes(at, RECORD_HEAD_MAX)? else { return Ok(None) };
@@ -209,7 +214,7 @@ impl Window<'_> {
         Ok(header.filter(|header| header.payload_start() + header.payload_bytes() <= length))
     }
 
-    /// The first record from `at` on.
+    /// Returns the position of the first valid record at or after `at`.
     fn find(&mut self, expected: Expected, mut at: u64) -> io::Result<Option<u64>> {
         while at < self.length {
             let maybe = self.bytes(at, HEADER_BYTES)?.is_some_and(|bytes| Header::needed(bytes).is_some());
@@ -243,7 +248,8 @@ mod tests {
         scan::<io::Error>(&**file, expected(), 0, |_| Ok(false)).unwrap()
     }
 
-    /// A segment of `count` puts of 100 bytes, each written when all before it were durable up to `durable_every`.
+    /// Builds a segment of `count` puts of 100 bytes each, as if it had been synced before every `durable_every`-th
+    /// put.
     fn segment(count: u32, durable_every: u32) -> (MemDisk, Arc<dyn DiskFile>, Vec<Header>) {
         let disk = MemDisk::new();
         let file = disk.open(Path::new("/s"), true).unwrap();
@@ -315,7 +321,7 @@ mod tests {
                 // Records 0..9 were durable when record 9 was written.
                 let durable = number < 9;
                 match (durable, in_payload) {
-                    // Found by the reader, or a scrub.
+                    // The scan skips durable payloads. A client or the background scanner detects this corruption.
                     (true, true) => assert_eq!((found.records.len(), found.damage.len()), (10, 0)),
                     (true, false) => assert_eq!((found.records.len(), found.damage.len()), (9, 1), "{number}"),
                     (false, _) => assert_eq!((found.records.len(), found.damage.len()), (9, 0)),
@@ -346,7 +352,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..2000), at in 0..800usize, keep in 0..900usize) {
+        fn arbitrary_bytes_never_panic(
+            bytes in proptest::collection::vec(any::<u8>(), 0..2000),
+            at in 0..800usize,
+            keep in 0..900usize,
+        ) {
             let (_, file, _) = segment(5, 2);
             file.set_len(keep as u64).unwrap();
             file.write_all_at(&mut [IoSlice::new(&bytes)], at as u64).unwrap();

@@ -1,7 +1,7 @@
-//! Whether the disk still has what was written, and the index says what the records say.
+//! Verifies that the data on disk matches its checksums, and that the index matches the records.
 //!
-//! It is read past the page cache, which may hold what the disk lost long ago, and in long stretches: records that lie one behind the other cost one read. Headers alone are
-//! read in shorter ones.
+//! Verification uses direct I/O, because the page cache may still hold data that the disk lost long ago. It reads large
+//! ranges, so that adjacent records cost one read. Verifying only headers uses smaller reads.
 
 use std::io;
 use std::sync::Arc;
@@ -16,27 +16,27 @@ use ozone_common::{Error, ErrorCode};
 use super::read::{Record, Source};
 use crate::format::record::{HEADER_BYTES, WORDS_MAX};
 
-/// What is read at a time,
+/// Read size in bytes when payloads are verified.
 const READ_BYTES: usize = 1 << 20;
-/// and where only headers are looked at.
+/// Read size in bytes when only headers are verified.
 const READ_HEADERS: usize = 64 << 10;
-/// Blocks whose records are read in the order in which they lie.
+/// Number of blocks whose records are sorted by location and verified together.
 const PAGE: usize = 4096;
 
 const _: () = assert!(READ_BYTES.is_multiple_of(DIRECT_ALIGN) && READ_BYTES > 2 * BYTES_PER_CHECKSUM);
 const _: () =
     assert!(READ_HEADERS.is_multiple_of(DIRECT_ALIGN) && READ_HEADERS > DIRECT_ALIGN + HEADER_BYTES + 4 * WORDS_MAX);
 
-/// What is looked at of a record.
+/// The parts of a record to verify.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Depth {
-    /// Whether it is there, and is what the index says.
+    /// Verify that the header is valid and matches the index.
     Header,
-    /// Its bytes as well.
+    /// Verify the header and the payload.
     All,
 }
 
-/// A segment's file, and a stretch of it in memory.
+/// An open segment file, and the range of it that is in the buffer.
 struct Held {
     of: (ContainerId, u32),
     file: Arc<dyn DiskFile>,
@@ -44,14 +44,14 @@ struct Held {
     length: usize,
 }
 
-/// See the module.
+/// Verifies records and replicas through one reusable read buffer.
 pub(crate) struct Checker {
     depth: Depth,
     bytes: Buffer,
     held: Option<Held>,
-    /// Bytes that were read of disks, not yet told of.
+    /// Number of bytes read from disk since the last call of the throttling callback.
     read: u64,
-    /// Final blocks, and their bytes, of the last replica.
+    /// The number and total length of the final blocks in the last verified replica.
     pub seen: (u64, u64),
 }
 
@@ -61,10 +61,11 @@ impl Checker {
         Self { depth, bytes, held: None, read: 0, seen: (0, 0) }
     }
 
-    /// What is wrong with a record of `block`, for people; `None` where nothing is.
+    /// Verifies one record of `block`. Returns a human-readable description of the corruption, or `None` if the record
+    /// is intact.
     ///
     /// # Errors
-    /// `Corrupt` where the disk does not give all of it; `VolumeFailed`.
+    /// `Corrupt` if the payload is unreadable, or `VolumeFailed`.
     pub(crate) fn record(
         &mut self,
         source: &Source<'_>,
@@ -75,7 +76,7 @@ impl Checker {
         let head = HEADER_BYTES + 4 * (length as usize).div_ceil(BYTES_PER_CHECKSUM);
         let header = match self.read(source, place.segment, place.position, head) {
             Ok(Some(bytes)) => source.decode(bytes, block, place),
-            Ok(None) => return Ok(Some(format!("segment {} ends before it", place.segment))),
+            Ok(None) => return Ok(Some(format!("segment {} ends before the record", place.segment))),
             Err(error) => Err(error),
         };
         let header = match header {
@@ -84,7 +85,7 @@ impl Checker {
         };
         let is_same = (u64::from(header.offset), header.length) == (offset, length);
         if !is_same || block_crc.is_some_and(|crc| crc != header.block_crc) {
-            return Ok(Some("the index says something else of it than its record".into()));
+            return Ok(Some("the index row does not match the record".into()));
         }
         if self.depth == Depth::Header {
             return Ok(None);
@@ -94,17 +95,19 @@ impl Checker {
             let count = (header.payload_bytes() - from).min(BYTES_PER_CHECKSUM as u64) as usize;
             let bytes = self.read(source, place.segment, header.payload_start() + from, count)?;
             if bytes.is_none_or(|bytes| crc32c(bytes) != *crc) {
-                return Ok(Some(format!("the disk lost what was written from {from} of its record on")));
+                return Ok(Some(format!("checksum mismatch at offset {from} of the record's payload")));
             }
         }
         Ok(None)
     }
 
-    /// Reads all final blocks that `rows` knows of `bytes`' segments, in the order in which they lie, and tells `wrong` those that are not as written, with where in the block that begins.
-    /// `pace` is told of what was read; false where it said stop.
+    /// Verifies all final blocks in the index of `index_source` against the segments of `data_source`, in disk order.
+    ///
+    /// Calls `on_corrupt` with each corrupt block and the block offset of the corrupt record. `pace` receives the
+    /// number of bytes read. Returns false if `pace` stopped the verification.
     ///
     /// # Errors
-    /// `VolumeFailed`.
+    /// `VolumeFailed` if the index cannot be read.
     pub(crate) fn replica(
         &mut self,
         rows: &Source<'_>,
@@ -140,7 +143,7 @@ impl Checker {
         Ok(true)
     }
 
-    /// `count` bytes from `at` on; `None` where the file ends before.
+    /// Returns `count` bytes of a segment starting at `at`, or `None` if the file ends earlier.
     fn read(&mut self, source: &Source<'_>, segment: u32, at: u64, count: usize) -> Result<Option<&[u8]>, Error> {
         let of = (source.replica.id, segment);
         let range = |held: &Held| {
@@ -162,13 +165,13 @@ impl Checker {
     }
 }
 
-/// Reads until the buffer is full or the file ends.
+/// Reads until the buffer is full or the file ends, and returns the number of bytes read.
 pub(super) fn fill(file: &dyn DiskFile, bytes: &mut [u8], start: u64) -> io::Result<usize> {
     let mut length = 0;
     while length < bytes.len() {
         let n = file.read_at(&mut bytes[length..], start + length as u64)?;
         length += n;
-        // Within a page only the end of the file stops a read.
+        // A direct read stops within a page only at the end of the file.
         if n == 0 || !length.is_multiple_of(DIRECT_ALIGN) {
             break;
         }

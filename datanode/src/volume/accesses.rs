@@ -1,4 +1,4 @@
-//! Accesses to a disk that have not ended. One that never does tells that the disk hangs.
+//! Tracks the disk operations in progress. An operation that never completes indicates a hung disk.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -9,16 +9,16 @@ use std::time::Duration;
 use ozone_common::env::{Clock, Disk, DiskFile, FolderLock, Space};
 use parking_lot::Mutex;
 
-/// See the module.
+/// The start times of one disk's operations in progress.
 pub(crate) struct Accesses {
     clock: Arc<dyn Clock>,
-    /// When each began, by the clock that runs since the machine started.
+    /// The start time of each operation in progress, by the boot clock.
     begun: Mutex<BTreeMap<u64, Duration>>,
-    /// When the latest did.
+    /// The start time of the most recent operation.
     latest: Mutex<Duration>,
 }
 
-/// One that goes on until this is dropped.
+/// Marks an operation as in progress until the guard is dropped.
 pub(crate) struct Access<'a> {
     all: &'a Accesses,
     number: u64,
@@ -29,12 +29,12 @@ impl Accesses {
         Self { latest: Mutex::new(clock.boot()), clock, begun: Mutex::default() }
     }
 
-    /// The same disk, with its accesses noted here.
+    /// Wraps `disk` so that this tracker records its operations.
     pub(crate) fn watch(self: &Arc<Self>, disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
         Arc::new(Watched { disk, accesses: self.clone() })
     }
 
-    /// One begins.
+    /// Records the start of an operation.
     pub(crate) fn begin(&self) -> Access<'_> {
         let now = self.clock.boot();
         *self.latest.lock() = now;
@@ -44,12 +44,12 @@ impl Accesses {
         Access { all: self, number }
     }
 
-    /// For how long none has begun.
+    /// Returns the time since the most recent operation started.
     pub(crate) fn since_latest(&self) -> Duration {
         self.clock.boot().saturating_sub(*self.latest.lock())
     }
 
-    /// For how long the oldest has gone on.
+    /// Returns how long the oldest operation in progress has been running.
     pub(crate) fn longest(&self) -> Duration {
         let oldest = self.begun.lock().values().min().copied();
         oldest.map_or(Duration::ZERO, |begun| self.clock.boot().saturating_sub(begun))
@@ -62,7 +62,7 @@ impl Drop for Access<'_> {
     }
 }
 
-/// A disk all of whose accesses are noted, but for those that do not wait.
+/// A disk wrapper that tracks all operations that can block.
 struct Watched {
     disk: Arc<dyn Disk>,
     accesses: Arc<Accesses>,

@@ -1,4 +1,4 @@
-//! Segment files kept open for reading, a bounded number per volume.
+//! A bounded cache of segment files that are open for reading, one per disk volume.
 
 use std::collections::HashMap;
 use std::io;
@@ -10,18 +10,18 @@ use parking_lot::Mutex;
 
 use crate::replica_state::Replica;
 
-/// LIMIT: files open for reading, per volume.
+/// LIMIT: maximum number of files open for reading, per volume.
 const FILES_MAX: usize = 512;
 
 #[derive(Default)]
 struct Open {
-    /// By container, segment, and whether they are read past the page cache.
+    /// The files and their last use, keyed by container, segment, and whether the file uses direct I/O.
     files: HashMap<(ContainerId, u32, bool), (Arc<dyn DiskFile>, u64)>,
-    /// Grows with every use.
+    /// A counter that increases with every lookup, for LRU eviction.
     tick: u64,
 }
 
-/// The files.
+/// An LRU cache of open segment files.
 pub(crate) struct Files {
     disk: Arc<dyn Disk>,
     open: Mutex<Open>,
@@ -32,12 +32,12 @@ impl Files {
         Self { disk, open: Mutex::default() }
     }
 
-    /// A segment's file. Opening one for the first time asks the file system, which seldom waits.
+    /// Returns a segment's file. A cache miss opens the file, which rarely blocks.
     pub(crate) fn get(&self, replica: &Replica, segment: u32, paged: bool) -> io::Result<Arc<dyn DiskFile>> {
         self.find((replica.id, segment, false), || self.disk.open(&replica.segment_path(segment, paged), false))
     }
 
-    /// A segment's file, to be read past the page cache.
+    /// Returns a segment's file, opened for direct I/O.
     pub(crate) fn get_direct(&self, replica: &Replica, segment: u32, paged: bool) -> io::Result<Arc<dyn DiskFile>> {
         self.find((replica.id, segment, true), || self.disk.open_direct(&replica.segment_path(segment, paged)))
     }
@@ -58,7 +58,7 @@ impl Files {
         let file = open_file()?;
         let mut open = self.open.lock();
         if open.files.len() >= FILES_MAX {
-            // A quarter goes at a time, so that the search is rare.
+            // Evict a quarter of the files at once, so that this search is rare.
             let mut uses: Vec<u64> = open.files.values().map(|(_, used)| *used).collect();
             uses.sort_unstable();
             let oldest = uses.get(FILES_MAX / 4).copied().unwrap_or(u64::MAX);
@@ -68,7 +68,7 @@ impl Files {
         Ok(file)
     }
 
-    /// Forgets a file that goes, or that a lane has ended.
+    /// Evicts the files of a segment that is being deleted or has just been ended.
     pub(crate) fn forget(&self, container: ContainerId, segment: u32) {
         self.open.lock().files.retain(|(of, number, _), _| (*of, *number) != (container, segment));
     }

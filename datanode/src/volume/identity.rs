@@ -1,4 +1,4 @@
-//! Whose a disk volume is: one small file on it, `VOLUME`.
+//! The identity of a disk volume, stored in its file `VOLUME`.
 //!
 //! ```text
 //! ozone-disk-volume 1
@@ -18,24 +18,27 @@ use crate::types::Owner;
 const FILE: &str = "VOLUME";
 const HEAD: &str = "ozone-disk-volume 1";
 
-/// Why a folder is not used as a volume.
+/// The reason why a directory cannot be used as a disk volume.
 pub(super) enum Refusal {
-    /// It is another's: starting is wrong.
+    /// The directory belongs to another owner or is not a disk volume. The datanode must not start.
     Foreign(Error),
-    /// The disk fails: the others may do.
+    /// The disk failed. The datanode can start with its other volumes.
     Failed(Error),
 }
 
-/// Reads the identity of the folder `path`, or makes it where the folder is absent or empty.
+/// Reads and validates the identity of the volume at `path`. Creates an identity if the directory is missing or empty.
 pub(super) fn load_or_create(env: &Env, path: &Path, owner: &Owner) -> Result<DiskVolumeId, Refusal> {
     let failed = |error: std::io::Error| {
-        Refusal::Failed(Error::new(ErrorCode::VolumeFailed, format!("disk volume `{}`: {error}", path.display())))
+        Refusal::Failed(Error::new(
+            ErrorCode::VolumeFailed,
+            format!("failed to read or create the identity of disk volume `{}`: {error}", path.display()),
+        ))
     };
     let foreign = |why: String| Refusal::Foreign(Error::invalid(format!("disk volume `{}` {why}", path.display())));
     let file = path.join(FILE);
     if env.disk.exists(&file) {
         let bytes = env.disk.read(&file).map_err(failed)?;
-        let (found, id) = parse(&bytes).ok_or_else(|| foreign(format!("has a file `{FILE}` that does not read")))?;
+        let (found, id) = parse(&bytes).ok_or_else(|| foreign(format!("has a corrupt `{FILE}` file")))?;
         if found.cluster != owner.cluster {
             return Err(foreign(format!("belongs to cluster {}, not to {}", found.cluster, owner.cluster)));
         }
@@ -46,9 +49,9 @@ pub(super) fn load_or_create(env: &Env, path: &Path, owner: &Owner) -> Result<Di
     }
     if env.disk.exists(path) {
         let names = env.disk.list(path).map_err(failed)?;
-        // What an empty file system may have by itself, and what a crash while this file was made leaves.
+        // Ignore `lost+found`, which a new file system may contain, and the temporary file of an interrupted creation.
         if let Some(name) = names.iter().find(|name| *name != "lost+found" && *name != "VOLUME.tmp") {
-            return Err(foreign(format!("is not empty and not a disk volume: it holds `{name}`")));
+            return Err(foreign(format!("has no `{FILE}` file but contains `{name}`; use an empty directory")));
         }
     }
     env.disk.create_dir_all(path).map_err(failed)?;
@@ -93,14 +96,14 @@ mod tests {
         let load = |owner| load_or_create(&env, path, &owner);
         let refused = |owner| match load(owner) {
             Err(Refusal::Foreign(error)) => error.message,
-            _ => panic!("it was not refused"),
+            _ => panic!("expected the directory to be rejected as foreign"),
         };
         let id = load(owner(1, 1)).ok().unwrap();
         assert_eq!(load(owner(1, 1)).ok(), Some(id));
         assert!(refused(owner(2, 1)).contains("belongs to cluster 0101"));
         assert!(refused(owner(1, 2)).contains("belongs to datanode 0101"));
         disk.corrupt(&path.join(FILE), 0, 1);
-        assert!(refused(owner(1, 1)).contains("does not read"));
+        assert!(refused(owner(1, 1)).contains("has a corrupt `VOLUME` file"));
         disk.remove_file(&path.join(FILE)).unwrap();
         disk.open(&path.join("holiday.jpg"), true).unwrap();
         assert!(refused(owner(1, 1)).contains("`holiday.jpg`"));

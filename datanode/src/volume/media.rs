@@ -1,4 +1,4 @@
-//! What a disk volume is on, as the settings say it, or else the kernel.
+//! The media type of a disk volume, taken from the configuration or detected through the kernel.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -8,18 +8,19 @@ use ozone_common::env::Disk;
 use ozone_common::media::Media;
 use serde::{Deserialize, Serialize};
 
-/// What the kernel says that a folder is on.
+/// Returns the media type that the kernel reports for a directory. Defaults to HDD if the type is unknown.
 pub(crate) fn media_of(disk: &dyn Disk, folder: &Path) -> Media {
     if disk.is_rotational(folder) == Some(false) { Media::Ssd } else { Media::Hdd }
 }
 
-/// The folder of a disk volume as the settings name it: `/data1`, or `[SSD]/data1` where the kernel does not know what it is on. HDFS's `[DISK]` is `[HDD]`.
+/// A configured disk volume directory, such as `/data1`. A prefix, as in `[SSD]/data1`, sets the media type if the
+/// kernel cannot detect it. HDFS's `[DISK]` is an alias of `[HDD]`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct VolumeFolder {
-    /// Where it is.
+    /// The path of the directory.
     pub path: PathBuf,
-    /// What it is said to be on.
+    /// The configured media type, or `None` to detect it.
     pub media: Option<Media>,
 }
 
@@ -36,8 +37,9 @@ impl TryFrom<String> for VolumeFolder {
         let Some((class, path)) = text.strip_prefix('[').and_then(|rest| rest.split_once(']')) else {
             return Ok(PathBuf::from(text).into());
         };
-        let media =
-            class.parse().map_err(|_| Error::invalid(format!("`{text}`: a disk volume is on [SSD] or [HDD]")))?;
+        let media = class.parse().map_err(|_| {
+            Error::invalid(format!("invalid media type in disk volume `{text}`: expected [SSD] or [HDD]"))
+        })?;
         Ok(Self { path: path.into(), media: Some(media) })
     }
 }

@@ -1,15 +1,15 @@
-//! A disk volume: one folder with its identity, index and replicas; fails as a whole.
+//! A disk volume: one directory with an identity file, a block index and replicas. A volume fails as a unit.
 //!
 //! ```text
-//! <folder>/VOLUME                     whose it is
-//! <folder>/removed                    containers that writers may still come for
-//! <folder>/reserve                    space for when the disk is full
-//! <folder>/probe                      written now and then, to see whether that can be done
-//! <folder>/index/                     RocksDB; can be lost (`tables`)
-//! <folder>/containers/00000000a1/     one replica
-//!             replica                 its manifest
-//!             00000001.small          segments: number, lane
-//!             00000002.bulk
+//! <dir>/VOLUME                     the owning cluster and datanode
+//! <dir>/removed                    recently removed containers, for rejecting late writes
+//! <dir>/reserve                    preallocated space, released when the disk is full
+//! <dir>/probe                      written periodically to check that the disk accepts writes
+//! <dir>/index/                     RocksDB; can be rebuilt (`index_dir`)
+//! <dir>/containers/00000000a1/     one replica
+//!          replica                 its manifest
+//!          00000001.small          segments, named by number and type
+//!          00000002.bulk
 //! ```
 
 mod accesses;
@@ -49,20 +49,20 @@ use crate::disk_error::{is_full, is_out_of_files};
 use crate::index::{self, Index};
 use crate::types::{Owner, VolumeConfig, VolumeReport};
 
-/// Opens the tables of an index in a folder, made where they are absent.
+/// A function that opens the index tables in a directory, creating them if they do not exist.
 pub(crate) type OpenIndex = dyn Fn(&Path) -> ozone_kvstore::Result<Arc<dyn ozone_kvstore::Store>> + Send + Sync;
 
-/// Why a volume cannot be opened.
+/// The reason why a volume cannot be opened.
 pub(crate) enum OpenError {
-    /// It is another's: starting is wrong.
+    /// The directory belongs to another owner or is not a disk volume. The datanode must not start.
     Foreign(Error),
-    /// The disk fails: the others may do.
+    /// The disk failed. The datanode can start with its other volumes.
     Failed(Error),
 }
 
-/// A disk volume in use.
+/// An open disk volume.
 pub(crate) struct DiskVolume {
-    /// Its place in the settings.
+    /// The volume's index in the configuration.
     pub number: usize,
     pub id: DiskVolumeId,
     pub path: PathBuf,
@@ -71,32 +71,34 @@ pub(crate) struct DiskVolume {
     pub index: Index,
     pub files: Files,
     pub removed: Removed,
-    /// Small records.
+    /// The queue of the writer thread for small records.
     pub small: Queue,
-    /// Chunks, their ends, and larger blocks.
+    /// The queue of the writer thread for chunks, finishes, seals and larger blocks.
     pub bulk: Queue,
-    /// What the background has to do.
+    /// Pending tasks of the maintenance thread.
     pub todo: Todos,
-    /// Held while segments are removed, rewritten or punched: nobody begins to copy some of them.
+    /// Held while segments are removed, rewritten or hole-punched, so that no relocation starts copying them.
     pub compacting: Mutex<()>,
-    /// Of all threads that may wait for the disk.
+    /// The disk operations in progress on all threads, for detecting a hung disk.
     pub accesses: Arc<Accesses>,
-    /// Until when no access can be said to hang, by the clock that runs since the machine started: changes waited for space, or this process stood still.
+    /// The boot-clock time before which delays do not count as a hang, because writes were waiting for space or the
+    /// process was paused.
     pub excused_until_ms: AtomicU64,
-    /// Places for reads that wait for the disk; closed where it hangs.
+    /// Permits for reads that block on the disk. The semaphore is closed if the disk hangs.
     pub reads: Arc<Semaphore>,
-    /// Bytes of all segments, as far as they are known to take space.
+    /// Estimated disk space that all segments occupy, in bytes.
     pub used: AtomicU64,
     capacity: AtomicU64,
     available: AtomicU64,
-    /// Kept free by what writes blocks, and kept back as much again from other programs: for deletes and the index.
+    /// Number of bytes that block writes leave free for deletes and the index. `reserve` preallocates the same amount
+    /// again, to protect it from other programs.
     reserved: u64,
     reserve: Mutex<Reserve>,
     failed: Mutex<Option<String>>,
 }
 
 impl DiskVolume {
-    /// Opens the volume without looking at its replicas. The disk of `env` is one that `accesses` watches.
+    /// Opens the volume without loading its replicas. `io_tracker` must already be tracking the disk of `env`.
     pub(crate) fn open(
         number: usize,
         config: &VolumeConfig,
@@ -112,13 +114,13 @@ impl DiskVolume {
         })?;
         let disk = env.disk.clone();
         let failed = |error: &dyn std::fmt::Display| {
-            let text = format!("disk volume `{}`: {error}", config.path.display());
+            let text = format!("failed to open disk volume `{}`: {error}", config.path.display());
             OpenError::Failed(Error::new(ErrorCode::VolumeFailed, text))
         };
         if !disk.exists(&config.path.join(CONTAINERS)) {
             disk.create_dir_all(&config.path.join(CONTAINERS)).map_err(|error| failed(&error))?;
         }
-        // Even opening the index takes some space.
+        // Update the reserve first, because even opening the index needs free space.
         let mut reserve = Reserve::new(disk.clone(), config.path.clone(), config.reserved_bytes);
         reserve.look(env.clock.boot(), || 0);
         let index = tables::open(&*disk, &config.path, open_index).map_err(|error| {
@@ -151,92 +153,108 @@ impl DiskVolume {
         Ok(volume)
     }
 
-    /// Where replicas lie.
+    /// Returns the directory that contains all replicas.
     pub(crate) fn containers(&self) -> PathBuf {
         self.path.join(CONTAINERS)
     }
 
-    /// Where a container's replica lies.
+    /// Returns the directory of a container's replica.
     pub(crate) fn container_dir(&self, container: ContainerId) -> PathBuf {
         self.containers().join(format!("{:010x}", container.get()))
     }
 
-    /// Where what is left of one lies that was removed.
+    /// Returns the path to which a replica's directory is renamed for removal.
     pub(crate) fn removed_dir(&self, container: ContainerId) -> PathBuf {
         self.containers().join(format!("{REMOVED}{:010x}", container.get()))
     }
 
-    /// Whether a replica of a container may begin here. Another may be here that counts no more: from a disk that had failed, or removed while that was full.
+    /// Returns whether a replica of the container can be created on this volume. The directory of an obsolete replica
+    /// may still exist, if the disk had failed or was full during a removal.
     pub(crate) fn has_place(&self, container: ContainerId) -> bool {
-        // ORDER: the one is renamed to the other.
+        // ORDER: check the replica's directory first, because a removal renames it to the second path.
         !self.disk.exists(&self.container_dir(container)) && !self.disk.exists(&self.removed_dir(container))
     }
 
-    /// The container of a folder's name.
+    /// Parses the name of a replica's directory into its container ID.
     pub(crate) fn parse_container_dir(name: &str) -> Option<ContainerId> {
         let id = ContainerId::new(u64::from_str_radix(name, 16).ok()?)?;
         (format!("{:010x}", id.get()) == name).then_some(id)
     }
 
-    /// Takes the volume out of use, for the first reason given. True where it was in use.
+    /// Takes the volume out of use. Only the first reason is kept. Returns true if the volume was still in use.
     pub(crate) fn fail(&self, why: &str) -> bool {
         let mut failed = self.failed.lock();
         if failed.is_some() {
             return false;
         }
-        tracing::error!(volume = %self.path.display(), why, "a disk volume failed and is out of use; its replicas are lost to this node");
+        tracing::error!(
+            volume = %self.path.display(),
+            why,
+            "disk volume failed and was taken out of use; this datanode has lost its replicas"
+        );
         metrics::counter!("ozone_datanode_volume_failures_total").increment(1);
         *failed = Some(why.to_owned());
         true
     }
 
-    /// Writes down that its index was found damaged, where it was: the next start makes it anew.
+    /// Writes a marker file if the index is corrupt, so that the next startup rebuilds the index.
     pub(crate) fn mark_rotten_index(&self) {
         if self.index.is_rotten()
             && let Err(error) = tables::mark_rotten(&*self.disk, &self.path)
         {
-            tracing::warn!(volume = %self.path.display(), %error, "the next start has to find out by itself that the block index is damaged");
+            tracing::warn!(
+                volume = %self.path.display(),
+                %error,
+                "failed to mark the block index as corrupt; the next startup must detect the corruption again"
+            );
         }
     }
 
-    /// Why it is out of use.
+    /// Returns the reason why the volume is out of use, or `None` if it is healthy.
     pub(crate) fn failure(&self) -> Option<String> {
         self.failed.lock().clone()
     }
 
+    /// Checks that the volume is in use.
+    ///
     /// # Errors
-    /// `VolumeFailed` where it is out of use.
+    /// `VolumeFailed` if the volume has failed.
     pub(crate) fn check(&self) -> Result<(), Error> {
         match &*self.failed.lock() {
             None => Ok(()),
-            Some(why) => Err(self.error(format_args!("it is out of use: {why}"))),
+            Some(why) => Err(self.error(format_args!("out of use after a failure: {why}"))),
         }
     }
 
-    /// A `VolumeFailed` that names it.
+    /// Returns a `VolumeFailed` error that includes the volume's path.
     pub(crate) fn error(&self, why: impl std::fmt::Display) -> Error {
         Error::new(ErrorCode::VolumeFailed, format!("disk volume `{}`: {why}", self.path.display()))
     }
 
-    /// The answer to a failed read, or to a write that is not refused for want of space: the disk failed, unless the process has too many files open.
+    /// Converts the I/O error of a read, or of a write that did not fail for lack of space. Returns `Overloaded` if the
+    /// process has too many open files, and `VolumeFailed` otherwise. `attempted` is a verb phrase, such as "read a
+    /// manifest".
     pub(crate) fn access_error(&self, attempted: &str, error: &io::Error) -> Error {
-        let text = format!("disk volume `{}`: {attempted}: {error}", self.path.display());
+        let text = format!("disk volume `{}`: failed to {attempted}: {error}", self.path.display());
         Error::new(if is_out_of_files(error) { ErrorCode::Overloaded } else { ErrorCode::VolumeFailed }, text)
     }
 
-    /// The answer to a failed write.
+    /// Converts the I/O error of a write. Returns `DiskFull` if the disk is full, and otherwise the same as
+    /// [`DiskVolume::io_error`].
     pub(crate) fn write_error(&self, attempted: &str, error: &io::Error) -> Error {
         if is_full(error) {
             return Error::new(
                 ErrorCode::DiskFull,
-                format!("disk volume `{}`: {attempted}: no space left", self.path.display()),
+                format!("disk volume `{}`: failed to {attempted}: no space left", self.path.display()),
             );
         }
         self.access_error(attempted, error)
     }
 
+    /// Checks that the volume has space for `bytes` of new data.
+    ///
     /// # Errors
-    /// `DiskFull` where `bytes` more would go into the reserve.
+    /// `DiskFull` if the data would use the reserved space.
     pub(crate) fn check_room(&self, bytes: u64) -> Result<(), Error> {
         let available = self.available.load(Ordering::Relaxed);
         if available >= bytes {
@@ -245,52 +263,53 @@ impl DiskVolume {
         Err(Error::new(
             ErrorCode::DiskFull,
             format!(
-                "disk volume `{}` has {available} bytes left beside its reserve of {}; {bytes} are needed",
+                "disk volume `{}` is full: {bytes} bytes needed, {available} available beyond the reserve of {}",
                 self.path.display(),
                 self.reserved
             ),
         ))
     }
 
-    /// Bytes that new data may take.
+    /// Returns the number of bytes available for new data.
     pub(crate) fn available(&self) -> u64 {
         self.available.load(Ordering::Relaxed)
     }
 
-    /// Size of its file system in bytes.
+    /// Returns the size of the volume's file system in bytes.
     pub(crate) fn capacity(&self) -> u64 {
         self.capacity.load(Ordering::Relaxed)
     }
 
-    /// How short of space it was at the last look.
+    /// Returns the space pressure, based on the latest estimate of free space.
     pub(crate) fn pressure(&self) -> Pressure {
         Pressure::of(self.capacity(), self.available(), self.reserved)
     }
 
-    /// Bytes were appended.
+    /// Accounts for `bytes` that were appended to a segment.
     pub(crate) fn took(&self, bytes: u64) {
         self.used.fetch_add(bytes, Ordering::Relaxed);
-        // Between two looks at the file system.
+        // Keep the estimate current until the file system is queried again.
         let less = |available: u64| Some(available.saturating_sub(bytes));
         let _ = self.available.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
     }
 
-    /// Bytes were given back.
+    /// Accounts for `bytes` of segment space that were freed.
     pub(crate) fn gave_back(&self, bytes: u64) {
         let less = |used: u64| Some(used.saturating_sub(bytes));
         let _ = self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
     }
 
-    /// Writes a small file, as a look at whether the disk still takes any.
+    /// Writes a small file to check that the disk still accepts writes.
     ///
     /// # Errors
-    /// `DiskFull`, `VolumeFailed`.
+    /// `DiskFull` or `VolumeFailed`.
     pub(crate) fn probe(&self) -> Result<(), Error> {
         let written = self.disk.write_atomic(&self.path.join(PROBE), b"This disk volume takes writes.\n");
         written.map_err(|error| self.write_error("write a small file", &error))
     }
 
-    /// Looks at the file system's space: answers the free bytes, those that blocks may not take included.
+    /// Queries the file system and updates the capacity and available space. Returns the free bytes, including the
+    /// reserved space that blocks may not use.
     pub(crate) fn refresh_space(&self, now: Duration) -> io::Result<u64> {
         let is_short = {
             let mut reserve = self.reserve.lock();
@@ -299,44 +318,47 @@ impl DiskVolume {
         };
         let space = self.disk.space(&self.path)?;
         self.capacity.store(space.capacity, Ordering::Relaxed);
-        // What was given up for deletes is not for new data.
+        // Space that the reserve released for deletes is not available for new data.
         let available = if is_short { 0 } else { space.available.saturating_sub(self.reserved) };
         self.available.store(available, Ordering::Relaxed);
         Ok(space.available)
     }
 
-    /// Whether the index can be flushed, which whatever frees space needs.
+    /// Ensures that there is space to flush the index, which every operation that frees space requires.
     ///
     /// # Errors
-    /// `DiskFull`, `VolumeFailed`.
+    /// `DiskFull` or `VolumeFailed`.
     pub(crate) fn check_room_to_flush(&self, now: Duration) -> Result<(), Error> {
         self.make_room(now, 0)
     }
 
-    /// Has room for `bytes` of what frees space, and for the index to be flushed after it; out of what is kept back, too.
+    /// Ensures that an operation that frees space can write `bytes` and then flush the index. Releases preallocated
+    /// space from the reserve if necessary.
     ///
     /// # Errors
-    /// `DiskFull`, `VolumeFailed`.
+    /// `DiskFull` or `VolumeFailed`.
     pub(crate) fn make_room(&self, now: Duration, bytes: u64) -> Result<(), Error> {
         let needed = bytes + FLUSH_BYTES_MIN + 2 * self.index.store().unflushed_bytes();
-        let free = self.refresh_space(now).map_err(|error| self.error(format_args!("ask for its space: {error}")))?;
+        let free =
+            self.refresh_space(now).map_err(|error| self.error(format_args!("failed to query free space: {error}")))?;
         if free >= needed || self.reserve.lock().make_room(needed) {
             return Ok(());
         }
-        let text = format!("disk volume `{}` has {free} bytes left; {needed} are needed", self.path.display());
+        let text = format!("disk volume `{}` is full: {needed} bytes needed, {free} free", self.path.display());
         Err(Error::new(ErrorCode::DiskFull, text))
     }
 
-    /// Makes the index durable.
+    /// Flushes the index to make it durable.
     ///
     /// # Errors
-    /// `DiskFull`: mostly it was not tried, since an index that fails to be flushed takes no more rows for a while. `VolumeFailed`.
+    /// `DiskFull` or `VolumeFailed`. If space is short, the flush is usually not attempted, because an index rejects
+    /// writes for a while after a failed flush.
     pub(crate) fn flush_index(&self, now: Duration) -> Result<(), Error> {
         self.check_room_to_flush(now)?;
         self.index.store().flush().map_err(index::failed)
     }
 
-    /// As the SCM is told.
+    /// Returns the volume's report for the SCM.
     pub(crate) fn report(&self) -> VolumeReport {
         let failed = self.failure();
         VolumeReport {
@@ -351,11 +373,11 @@ impl DiskVolume {
     }
 }
 
-/// LIMIT: reads of all connections that wait for the disk at a time.
+/// LIMIT: maximum number of concurrent reads that block on the disk, across all connections.
 const READS_MAX: usize = 32;
 const CONTAINERS: &str = "containers";
 const PROBE: &str = "probe";
-/// What the folder of a replica that goes is called before its own name.
+/// Name prefix of the directory of a replica that is being removed.
 pub(crate) const REMOVED: &str = "removed-";
-/// What a flush of the index takes at least, some small files.
+/// Minimum space that a flush of the index needs, for a few small files.
 const FLUSH_BYTES_MIN: u64 = 256 << 10;

@@ -1,18 +1,18 @@
-//! Decides how much dead space a segment may keep, by how full its disk volume is.
+//! Decides how much dead space a segment may keep, based on how full its disk volume is.
 //!
-//! Rewriting a segment copies its live records. With plenty of free space that must gain more than it copies; on a
-//! full disk almost any gain is worth it, because writes wait for the space.
+//! Rewriting a segment copies its live records. With plenty of free space, a rewrite must free more bytes than it
+//! copies. On a full disk, almost any gain is worthwhile, because writes are waiting for the space.
 
 use crate::replica_state::Segment;
 
-/// How long a rewritten segment stays for reads that were planned before the rewrite.
+/// How long a rewritten segment is kept for reads that started before the rewrite.
 pub(crate) const LINGER_MS: u64 = 60_000;
-/// The same while space is short. A read that is still slower fails over to another replica.
+/// Replaces [`LINGER_MS`] while space is short. A read that takes even longer fails over to another replica.
 const SHORT_LINGER_MS: u64 = 5_000;
-/// A volume counts as full below 1 % of its capacity, but never with more than this available.
+/// A volume counts as full below 1 % of its capacity. This constant caps that threshold.
 const FULL_BYTES_MAX: u64 = 8 << 30;
-/// With plenty of space an active segment is ended early only for this much dead space, so that steady overwrites do
-/// not split a container into many small files.
+/// With plenty of free space, an active segment is ended early only if it has this much dead space, so that steady
+/// overwrites do not split a container into many small files.
 const ACTIVE_DEAD_MIN: u64 = 32 << 20;
 
 /// How short of space a disk volume is.
@@ -23,7 +23,7 @@ pub(crate) enum Pressure {
     Full,
 }
 
-/// What to do with a segment.
+/// The compaction action for a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Action {
     Keep,
@@ -44,12 +44,12 @@ impl Pressure {
         }
     }
 
-    /// Returns how long a rewritten segment stays.
+    /// Returns how long a rewritten segment is kept.
     pub(crate) fn linger_ms(self) -> u64 {
         if self == Self::None { LINGER_MS } else { SHORT_LINGER_MS }
     }
 
-    /// Decides on a segment. `overhead` is the part of its dead bytes that a rewrite would reproduce.
+    /// Returns the action for a segment. `overhead` is the part of its dead bytes that a rewrite would reproduce.
     pub(crate) fn action(self, segment: &Segment, overhead: u64) -> Action {
         let (length, live) = (segment.row.applied, segment.row.live);
         if !segment.active && live == 0 {
@@ -62,7 +62,7 @@ impl Pressure {
             Self::Low => (32 << 10, 8),
             Self::Full => (16 << 10, 128),
         };
-        // Dead pages of a bulk segment are punched out; it is never rewritten.
+        // A bulk segment is never rewritten, because hole punching frees its dead pages.
         match dead >= dead_min && dead > length / share && (!segment.paged || live == 0) {
             false => Action::Keep,
             true if segment.active => Action::End,
@@ -71,8 +71,10 @@ impl Pressure {
     }
 }
 
-/// Returns the length at which a segment of small records is ended. A full volume must have room to rewrite one: the
-/// default reserve leaves 128 MiB for that, and a small volume gets small segments whatever its reserve.
+/// Returns the length at which a small-record segment is ended.
+///
+/// A full volume must have space to rewrite one such segment. The default reserve leaves 128 MiB for that, and a small
+/// volume gets small segments regardless of its reserve.
 pub(crate) fn small_segment_bytes(capacity: u64) -> u64 {
     (capacity / 64).clamp(256 << 10, 96 << 20)
 }
@@ -102,7 +104,7 @@ mod tests {
     #[test]
     fn the_fuller_the_volume_the_less_dead_space_is_kept() {
         use Action::{End, Keep, Remove, Rewrite};
-        // Paged, active, length and live MiB, and the actions from no pressure to a full volume.
+        // Columns: paged, active, length in MiB, live MiB, and the actions from no pressure to a full volume.
         for (paged, active, length, live, expected) in [
             (false, false, 96, 96, [Keep, Keep, Keep]),
             (false, false, 96, 95, [Keep, Keep, Rewrite]),

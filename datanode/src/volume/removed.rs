@@ -1,7 +1,8 @@
-//! Containers whose replicas were removed from a volume lately.
+//! Tracks the containers whose replicas were recently removed from a volume.
 //!
-//! Writers with tokens of before may still come for them. On its members a closed container refuses them; where none of the nodes that a token names has its replica any more,
-//! nobody would, and what they wrote would be removed as a replica that nobody needs.
+//! Clients with older block tokens may still try to write to these containers. Normally the closed replicas reject such
+//! writes. If none of the datanodes in a token has a replica any more, the write would create new replicas, which would
+//! later be removed as unneeded, together with the written data.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,18 +13,19 @@ use ozone_common::env::Disk;
 use ozone_common::id::ContainerId;
 use parking_lot::Mutex;
 
-/// LIMIT: how long they are remembered, milliseconds. Grants of blocks live for minutes, and are renewed while a block is written.
+/// LIMIT: how long a removed container is tracked, in milliseconds. Grants expire within minutes, but are renewed while
+/// a block is being written.
 const KEPT_MS: u64 = 24 * 3_600_000;
 
 const FILE: &str = "removed";
 
-/// See the module.
+/// The recently removed containers of a volume, persisted in its file `removed`.
 pub(crate) struct Removed {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    /// With when that was, UTC milliseconds. The file has a line for each.
+    /// The removal time of each container, in UTC milliseconds. The file has one line per entry.
     containers: Mutex<BTreeMap<ContainerId, u64>>,
-    /// Held while the file is written. Who only asks does not wait for the disk, which may hang.
+    /// Held while the file is written. It is a separate lock, so that lookups never wait for a disk that may hang.
     writing: Mutex<()>,
 }
 
@@ -43,7 +45,7 @@ impl Removed {
         self.containers.lock().contains_key(&id)
     }
 
-    /// Remembers one more, durably.
+    /// Durably records the removal of a container's replica.
     pub(crate) fn add(&self, id: ContainerId, now_ms: u64) -> io::Result<()> {
         self.note(id, now_ms, |lines| self.disk.write_atomic(&self.path, lines))
     }

@@ -1,10 +1,12 @@
-//! The folder of a volume's block index. A rotten index is no lost disk: all that it says is in the segments, from which a new one is made.
+//! Manages the directory of a volume's block index. A corrupt index does not fail the disk permanently, because the
+//! index can be rebuilt from the segments.
 //!
 //! ```text
-//!  index/rotten is written: what was found damaged is not to be used again
-//!    ─▶ at the next start index/ is renamed to rotten-index/ ─▶ that is removed ─▶ a new index is opened, and filled from the segments
+//!  write the marker file index/rotten, so that the corrupt index is not used again
+//!    ─▶ at the next startup, rename index/ to rotten-index/ ─▶ delete rotten-index/
+//!    ─▶ open a new index and fill it from the segments
 //! ```
-//! A crash anywhere leaves the old index, marked, or none, or a part of the new one, which goes on to be filled.
+//! A crash at any point leaves the marked old index, no index, or a partial new index that recovery continues to fill.
 
 use std::io;
 use std::path::Path;
@@ -19,7 +21,7 @@ const INDEX: &str = "index";
 const SET_ASIDE: &str = "rotten-index";
 const MARK: &str = "rotten";
 
-/// Writes down that the index of the volume in `folder` has to be made anew.
+/// Writes the marker file that makes the next startup rebuild the index of the volume in `folder`.
 pub(super) fn mark_rotten(disk: &dyn Disk, folder: &Path) -> io::Result<()> {
     disk.write_atomic(
         &folder.join(INDEX).join(MARK),
@@ -27,12 +29,12 @@ pub(super) fn mark_rotten(disk: &dyn Disk, folder: &Path) -> io::Result<()> {
     )
 }
 
-/// Opens the index of the volume in `folder`; an empty one in the place of one that is rotten.
+/// Opens the index of the volume in `folder`. Replaces a corrupt index with an empty one.
 pub(super) fn open(disk: &dyn Disk, folder: &Path, open_index: &OpenIndex) -> ozone_kvstore::Result<Arc<dyn Store>> {
     let (index, aside) = (folder.join(INDEX), folder.join(SET_ASIDE));
-    let failed = |source| Error::Io { attempted: format!("set the index `{}` aside", index.display()), source };
+    let failed = |source| Error::Io { attempted: format!("discard the corrupt index `{}`", index.display()), source };
     let remove = || if disk.exists(&aside) { disk.remove_dir_all(&aside) } else { Ok(()) };
-    // ORDER: renamed whole, since half of an index may look like one.
+    // ORDER: rename the directory before deleting it, because a partly deleted index could look valid.
     let set_aside = || remove().and_then(|()| disk.rename(&index, &aside)).and_then(|()| disk.sync_dir(folder));
     remove().map_err(failed)?;
     if disk.exists(&index.join(MARK)) {
@@ -40,7 +42,12 @@ pub(super) fn open(disk: &dyn Disk, folder: &Path, open_index: &OpenIndex) -> oz
     }
     match open_index(&index) {
         Err(Error::Corrupt { attempted, detail }) => {
-            tracing::error!(volume = %folder.display(), attempted, detail, "the block index is corrupt; it is made anew from the segments");
+            tracing::error!(
+                volume = %folder.display(),
+                attempted,
+                detail,
+                "block index is corrupt; rebuilding it from the segments"
+            );
             set_aside().and_then(|()| remove()).map_err(failed)?;
             open_index(&index)
         }

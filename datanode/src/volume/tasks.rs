@@ -1,4 +1,4 @@
-//! What the background has to do on a disk volume.
+//! The pending tasks of a disk volume's maintenance thread.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -9,20 +9,21 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::replica_state::Replica;
 
-/// What is to be done, of replicas on one disk volume.
+/// Pending maintenance tasks for the replicas of one disk volume.
 #[derive(Default)]
 pub(crate) struct Todo {
-    /// Told to close.
+    /// Replicas whose close was requested.
     pub closing: BTreeSet<ContainerId>,
-    /// With all segments ended, to be made CLOSED.
+    /// Closing replicas whose segments have all ended, and that are ready to become CLOSED.
     pub ended: BTreeSet<ContainerId>,
-    /// Blocks that a reader found wrong.
+    /// Blocks to verify because a read found them corrupt, each with the reported offset.
     pub suspects: VecDeque<(BlockId, u64)>,
-    /// Something of them was deleted.
+    /// Replicas with dead space that may be reclaimable.
     pub sparse: BTreeSet<ContainerId>,
-    /// To be removed.
+    /// Replicas to remove.
     pub leaving: BTreeSet<ContainerId>,
-    /// No longer found by anybody; to be taken away from then on, UTC milliseconds, once there is room for that.
+    /// Unregistered replicas whose files are deleted after the given time (UTC milliseconds), once the disk has space
+    /// for that.
     pub discarded: Vec<(Arc<Replica>, u64)>,
     pub stop: bool,
 }
@@ -39,7 +40,7 @@ impl Todo {
     }
 }
 
-/// See the module.
+/// Passes tasks to a disk volume's maintenance thread.
 #[derive(Default)]
 pub(crate) struct Todos {
     todo: Mutex<Todo>,
@@ -47,18 +48,18 @@ pub(crate) struct Todos {
 }
 
 impl Todos {
-    /// Changes what is to be done, and wakes who does it.
+    /// Updates the pending tasks and wakes the maintenance thread.
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Todo) -> T) {
         self.change_quietly(change);
         self.changed.notify_one();
     }
 
-    /// Changes what is to be done; that can wait for the next look.
+    /// Updates the pending tasks without waking the maintenance thread, which handles them at its next tick.
     pub(crate) fn change_quietly<T>(&self, change: impl FnOnce(&mut Todo) -> T) {
         change(&mut self.todo.lock());
     }
 
-    /// Takes what is to be done, waiting `patience` for it at most. `stop` is left in place.
+    /// Takes all pending tasks, waiting up to `timeout` if there are none. The `stop` flag stays set.
     pub(crate) fn take(&self, patience: Duration) -> Todo {
         let mut todo = self.todo.lock();
         if todo.is_empty() && !patience.is_zero() {

@@ -1,7 +1,9 @@
-//! What waits for a lane.
+//! The job queue of a writer thread.
 //!
-//! LIMIT: bytes and count; a full queue refuses at once, and the writer's client backs off. Whole blocks get [`PUTS`] of it: the rest is for those whose blocks
-//! come piece by piece, since they could not begin anew. Deletes, discards and ends are always taken, since they are few and give space back.
+//! LIMIT: the queue is bounded by bytes and by job count. A full queue rejects jobs immediately, and the client backs
+//! off. Whole blocks may fill only [`PUT_SHARE`] of the bytes; the rest is reserved for blocks that are streamed in
+//! chunks, because those writes cannot start over. Deletes, discards and segment ends are always accepted, because they
+//! are rare and free space.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,19 +16,20 @@ use parking_lot::{Condvar, Mutex};
 use crate::replica_state::{OpenBlock, Replica};
 use crate::types::{Durability, LocalRange, Seal};
 
-/// LIMIT: jobs waiting in one queue.
+/// LIMIT: maximum number of jobs in one queue.
 const JOBS_MAX: usize = 1 << 15;
-/// Parts of the queue that whole blocks may fill, and of how many.
+/// The fraction of the queue's bytes that whole blocks may fill, as numerator and denominator.
 const PUTS: [usize; 2] = [3, 8];
-/// What a job takes beside its payload.
+/// Bytes charged for each job in addition to its payload.
 const JOB_BYTES: usize = 256;
 
-/// Called once with the outcome.
+/// A callback that is called once with the result of a job.
 pub(crate) type Done<T = ()> = Box<dyn FnOnce(Result<T, Error>) + Send>;
 
-/// Work for a lane.
+/// A unit of work for a writer thread.
 pub(crate) enum Job {
-    /// A whole block. `known`: its id was seen before, so its row (a promise) must be looked at.
+    /// Writes a whole block. If `seen_before` is set, the block may already have a row with a promise, which must be
+    /// checked.
     Put {
         replica: Arc<Replica>,
         block: BlockId,
@@ -37,7 +40,7 @@ pub(crate) enum Job {
         known: bool,
         done: Done,
     },
-    /// Bytes of a block from `offset` on; `block_crc` is that of the block with them.
+    /// Appends data to a block at `offset`. `block_crc` is the CRC32C of the block including this data.
     Chunk {
         replica: Arc<Replica>,
         open: Arc<OpenBlock>,
@@ -47,15 +50,15 @@ pub(crate) enum Job {
         data: Bytes,
         done: Done,
     },
-    /// The end of a block.
+    /// Makes an open block final.
     Finish { replica: Arc<Replica>, open: Arc<OpenBlock>, length: u64, done: Done },
-    /// Processed alone, with all before it applied.
+    /// Seals a block. Runs in its own batch, after all earlier jobs have been applied.
     Seal { replica: Arc<Replica>, seal: Seal, done: Done<u64> },
-    /// Tombstones.
+    /// Writes tombstones for ranges of blocks.
     Delete { replica: Arc<Replica>, ranges: Vec<LocalRange>, transaction: u64, done: Done },
-    /// Drops blocks that were never finished, since the replica closes.
+    /// Drops unfinished blocks because the replica is closing.
     Discard { replica: Arc<Replica>, blocks: Vec<BlockId>, done: Done },
-    /// Ends the lane's segment of a replica, durably. Processed alone.
+    /// Durably ends the writer thread's active segment of a replica. Runs in its own batch.
     End { replica: Arc<Replica>, done: Done },
 }
 
@@ -72,7 +75,7 @@ impl Job {
         }
     }
 
-    /// Bytes it holds in memory.
+    /// Returns the number of bytes that the job occupies in memory.
     fn size(&self) -> usize {
         match self {
             Self::Put { data, .. } | Self::Chunk { data, .. } => data.len() + JOB_BYTES,
@@ -80,12 +83,12 @@ impl Job {
         }
     }
 
-    /// Whether a full queue refuses it.
+    /// Returns whether a full queue rejects this job.
     fn can_be_refused(&self) -> bool {
         matches!(self, Self::Put { .. } | Self::Chunk { .. } | Self::Finish { .. } | Self::Seal { .. })
     }
 
-    /// Answers a job that is not carried out.
+    /// Completes the job with `error` without running it.
     pub(crate) fn refuse(self, error: Error) {
         match self {
             Self::Put { done, .. }
@@ -103,18 +106,18 @@ impl Job {
 struct Waiting {
     jobs: VecDeque<Job>,
     bytes: usize,
-    /// Why it takes no more.
+    /// The error for new jobs, once the queue is closed.
     closed: Option<Error>,
 }
 
-/// The queue of one lane.
+/// The bounded job queue of one writer thread.
 pub(crate) struct Queue {
     waiting: Mutex<Waiting>,
     arrived: Condvar,
     bytes_max: usize,
 }
 
-/// Why a job was not taken, with the job.
+/// A job that the queue rejected, and the reason.
 pub(crate) struct Refused(pub Box<Job>, pub Error);
 
 impl Queue {
@@ -122,7 +125,7 @@ impl Queue {
         Self { waiting: Mutex::default(), arrived: Condvar::new(), bytes_max }
     }
 
-    /// Puts a job in.
+    /// Appends a job, or returns it with an error if the queue is closed or full.
     pub(crate) fn push(&self, job: Job) -> Result<(), Refused> {
         let mut waiting = self.waiting.lock();
         if let Some(why) = waiting.closed.clone() {
@@ -138,7 +141,10 @@ impl Queue {
         if full && job.can_be_refused() {
             drop(waiting);
             metrics::counter!("ozone_datanode_overloaded_total").increment(1);
-            return Err(Refused(Box::new(job), Error::new(ErrorCode::Overloaded, "the disk volume's queue is full")));
+            return Err(Refused(
+                Box::new(job),
+                Error::new(ErrorCode::Overloaded, "the disk volume's write queue is full"),
+            ));
         }
         waiting.bytes += size;
         waiting.jobs.push_back(job);
@@ -150,7 +156,8 @@ impl Queue {
         Ok(())
     }
 
-    /// Takes what waits, up to `bytes_max` and `jobs_max`, a seal or an end by itself. Waits for work; `None` once closed and empty.
+    /// Takes the next batch of up to `bytes_max` bytes and `jobs_max` jobs. A `Seal` or an `End` forms its own batch.
+    /// Blocks while the queue is empty, and returns `None` once it is closed and empty.
     pub(crate) fn take(&self, bytes_max: usize, jobs_max: usize) -> Option<Vec<Job>> {
         let mut waiting = self.waiting.lock();
         while waiting.jobs.is_empty() {
@@ -162,7 +169,7 @@ impl Queue {
         Some(Self::some(&mut waiting, bytes_max, jobs_max))
     }
 
-    /// As [`Queue::take`] without waiting; empty where nothing waits.
+    /// Works like [`WriteQueue::take`], but returns an empty batch instead of blocking.
     #[cfg(test)]
     pub(crate) fn take_now(&self, bytes_max: usize, jobs_max: usize) -> Vec<Job> {
         Self::some(&mut self.waiting.lock(), bytes_max, jobs_max)
@@ -187,13 +194,13 @@ impl Queue {
         taken
     }
 
-    /// Keeps everybody out until what it gives is dropped.
+    /// Locks the queue until the returned guard is dropped.
     #[cfg(test)]
     pub(crate) fn hold(&self) -> impl Drop + '_ {
         self.waiting.lock()
     }
 
-    /// Takes the last job out.
+    /// Removes and returns the most recently queued job.
     #[cfg(test)]
     pub(crate) fn take_back(&self) -> Option<Job> {
         let mut waiting = self.waiting.lock();
@@ -202,13 +209,13 @@ impl Queue {
         Some(job)
     }
 
-    /// Takes no more jobs, and answers them so; those that wait are still taken out.
+    /// Rejects new jobs with `error`. The writer thread still processes the jobs that are already queued.
     pub(crate) fn close(&self, why: Error) {
         self.waiting.lock().closed.get_or_insert(why);
         self.arrived.notify_all();
     }
 
-    /// As [`Queue::close`], where nobody comes for those that wait: they are answered as well.
+    /// Closes the queue and also rejects the queued jobs. Used when the writer thread will never process them.
     pub(crate) fn refuse_all(&self, why: &Error) {
         self.close(why.clone());
         let jobs = {
@@ -243,7 +250,7 @@ mod tests {
         };
         let outcomes: Vec<bool> = (0..8).map(|_| queue.push(put()).is_ok()).collect();
         assert_eq!(outcomes, [true, true, true, false, false, false, false, false]);
-        // What was taken counts no more.
+        // Jobs that were taken no longer count toward the limit.
         assert_eq!(queue.take_now(usize::MAX, 2).len(), 2);
         assert!(queue.push(put()).is_ok());
     }
