@@ -1,5 +1,5 @@
-//! Moving averages of the lengths of committed blocks. The pool reserves that much for each block id, so a container is
-//! about full when its reservations reach its size.
+//! Moving averages of the lengths of committed blocks. The grant pool reserves the average length for each block id, so
+//! a container is nearly full when its reservations reach its size.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

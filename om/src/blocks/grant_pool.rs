@@ -1,8 +1,8 @@
-//! Block ranges fetched ahead from the SCM, handed out to writers.
+//! A pool of block ranges that are prefetched from the SCM and granted to writers.
 //!
-//! The SCM stripes an allocation over as many containers as have disks of their own, and a grant is striped likewise. A
-//! cluster with few disks is served from one container, so that its datanodes sync one file. Ids leave the pool once:
-//! those of a crashed OM are never used again and hold no bytes.
+//! The SCM stripes an allocation over containers on distinct disks, and the pool stripes each grant in the same way. A
+//! cluster with few disks is served from one container, so that its datanodes sync only one file. Each id is issued at
+//! most once. Ids that are in the pool when the OM crashes are never used, and occupy no space.
 //!
 //! Before it serves a request, the pool checks with the SCM that its containers are still open.
 
@@ -30,34 +30,34 @@ use crate::tables::grant::GrantRange;
 const STRIPE_MAX: usize = 16;
 /// A grant of small blocks gets at least this many ids in each container.
 const SMALL_RUN_MIN: u32 = 4;
-/// A fetch of large blocks lasts for at least this many grants of the size that caused it.
+/// A fetch of large blocks requests enough ids for at least this many grants of the requested size.
 const GRANTS_PER_FETCH: u32 = 4;
-/// How long the pool relies on the SCM's word that its containers are open.
+/// How long the result of a check for open containers remains valid.
 const CHECK_INTERVAL_MS: u64 = 100;
-/// How long a writer waits for that check. If the SCM does not respond, the pool is used unchecked
+/// How long a writer waits for the SCM to respond to that check.
 const CHECK_WAIT: Duration = Duration::from_millis(500);
-/// for this long.
+/// How long the pool is used without a check after a check failed or timed out.
 const UNCHECKED_MS: u64 = 2_000;
 /// LIMIT: containers in one check.
 const CHECK_MAX: usize = 1000;
 
-/// Which blocks are alike.
+/// The properties that make block ids interchangeable. Each class is pooled separately.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Class {
     replication: Replication,
     large: bool,
 }
 
-/// What a writer wants.
+/// A writer's request for block ids.
 #[derive(Clone, Debug)]
 pub struct Want {
-    /// Copies.
+    /// The replication of the blocks.
     pub replication: Replication,
-    /// Blocks.
+    /// Number of blocks requested.
     pub count: u32,
-    /// Bytes per block.
+    /// Maximum length of each block, in bytes.
     pub max_block_length: u64,
-    /// Datanodes that must not hold them.
+    /// Datanodes that must not store the blocks.
     pub exclude: Vec<Bytes>,
 }
 
@@ -67,53 +67,56 @@ impl Want {
     }
 }
 
-/// What a writer gets.
+/// The block ids that the pool allocated for one request.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Taken {
-    /// At most one range per container.
+    /// The block ranges, at most one per container.
     pub ranges: Vec<GrantRange>,
-    /// Fewest replicas with which a block may be committed.
+    /// Minimum number of replicas with which a block may be committed.
     pub min_replicas: u32,
 }
 
+/// A prefetched block range.
 struct Stocked {
     range: BlockRange,
     container: ContainerId,
     good_until_ms: u64,
 }
 
+/// The prefetched ranges of one block class.
 #[derive(Default)]
 struct Stock {
     ranges: VecDeque<Stocked>,
     min_replicas: u32,
-    /// Containers and block ids of the last fetch.
+    /// Number of containers in the last fetch.
     stripe: usize,
+    /// Number of block ids in the last fetch.
     fetched: u32,
     /// Boot time at which the containers must be checked again.
     check_at_ms: u64,
 }
 
-/// Sizes and lives.
+/// Fetch sizes and TTL of a [`GrantPool`].
 #[derive(Clone, Copy, Debug)]
 pub struct PoolSettings {
-    /// Ids fetched at once, small blocks.
+    /// Number of ids to fetch at once for small blocks.
     pub small_blocks: u32,
-    /// The same, large blocks.
+    /// Number of ids to fetch at once for large blocks.
     pub large_blocks: u32,
-    /// How long ids are good.
+    /// How long fetched ids remain usable.
     pub life_ms: u64,
 }
 
-/// See the module.
+/// Prefetches block ids from the SCM and allocates them to grants.
 pub struct GrantPool {
     scm: Arc<dyn Scm>,
     locations: Arc<LocationCache>,
     clock: Arc<dyn Clock>,
     settings: PoolSettings,
     stocks: Mutex<BTreeMap<Class, Stock>>,
-    /// One fetch at a time; those who wait find what it brought.
+    /// Allows one fetch at a time. Callers that wait for the lock use the result of the previous fetch.
     fetching: tokio::sync::Mutex<()>,
-    /// One check at a time. Separate from `fetching`, which is held for seconds while the SCM is down.
+    /// Allows one check at a time. It is separate from `fetching`, which is held for seconds while the SCM is down.
     checking: tokio::sync::Mutex<()>,
     sizes: BlockSizes,
     misses: metrics::Counter,
@@ -121,7 +124,7 @@ pub struct GrantPool {
 }
 
 impl GrantPool {
-    /// An empty one.
+    /// Creates an empty pool.
     pub fn new(
         scm: Arc<dyn Scm>,
         locations: Arc<LocationCache>,
@@ -148,12 +151,12 @@ impl GrantPool {
         if class.large { self.settings.large_blocks } else { self.settings.small_blocks }
     }
 
-    /// Takes blocks, from the stock or the SCM; perhaps fewer than wanted, at least one.
+    /// Allocates at least one and at most `request.count` block ids, and fetches from the SCM if the pool has none.
     ///
-    /// cancel-safe: a range is taken whole when the future ends, or not at all.
+    /// cancel-safe: ranges leave the pool only when the future completes.
     ///
     /// # Errors
-    /// What the SCM answers: `SafeMode`, `InsufficientDatanodes`, …
+    /// The SCM's error, such as `SafeMode` or `InsufficientDatanodes`.
     pub async fn take(&self, want: &Want) -> Result<Taken, Error> {
         self.drop_closed(want.class()).await;
         if let Some(taken) = self.take_stocked(want) {
@@ -166,13 +169,13 @@ impl GrantPool {
         self.misses.increment(1);
         self.fetch(want).await?;
         self.take_stocked(want).ok_or_else(|| {
-            // Concurrent requests took the whole fetch. The hint tells the writer that this is no outage.
+            // Concurrent requests used up the whole fetch. The retry hint tells the writer that this is not an outage.
             let text = "no block ids are left outside the excluded datanodes; try again";
             Error { retry_after_ms: Some(1), ..Error::new(ErrorCode::InsufficientDatanodes, text) }
         })
     }
 
-    /// Returns the stocked containers of a class if they are due for a check.
+    /// Returns the pooled containers of a class if they are due for a check.
     fn unchecked(&self, class: Class) -> Option<BTreeSet<u64>> {
         let stocks = self.stocks.lock();
         let stock =
@@ -210,14 +213,14 @@ impl GrantPool {
         self.report(&stocks);
     }
 
-    /// Whether a fetch ahead is due: less than half of the last one is left.
+    /// Returns whether the pool needs a refill, because fewer than half of the ids of the last fetch remain.
     pub fn is_low(&self, want: &Want) -> bool {
         let stocks = self.stocks.lock();
         let left = |stock: &Stock| stock.ranges.iter().map(|stocked| stocked.range.count).sum::<u32>();
         stocks.get(&want.class()).is_none_or(|stock| left(stock) < stock.fetched / 2)
     }
 
-    /// Fetches ahead unless somebody does already.
+    /// Prefetches ids if the pool is low and no other fetch is in progress.
     pub async fn refill(&self, want: &Want) -> Result<(), Error> {
         match self.fetching.try_lock() {
             Ok(_one) if self.is_low(want) => self.fetch(&Want { exclude: Vec::new(), ..want.clone() }).await,
@@ -269,6 +272,7 @@ impl GrantPool {
         self.size.set(blocks as f64);
     }
 
+    /// Allocates block ids from the pooled ranges, or returns `None` if no range is suitable.
     fn take_stocked(&self, want: &Want) -> Option<Taken> {
         let now_ms = self.now_ms();
         let mut stocks = self.stocks.lock();
@@ -296,7 +300,7 @@ impl GrantPool {
             stocked.range.first_local += count;
             stocked.range.count -= count;
             got += count;
-            // Half of the ids from the stripe are better than all from more containers.
+            // Prefer a grant of only half the requested ids to one that spans more containers than the stripe.
             let is_enough = ranges.len() >= stripe && got >= want.count.div_ceil(2);
             if is_enough || got == want.count || ranges.len() == STRIPE_MAX {
                 break;
@@ -312,7 +316,7 @@ impl GrantPool {
         (!ranges.is_empty()).then_some(Taken { ranges, min_replicas })
     }
 
-    /// Takes ranges back that no grant got.
+    /// Returns an allocation to the pool after it was not used for a grant.
     pub fn give_back(&self, want: &Want, taken: &Taken) {
         let good_until_ms = self.now_ms().saturating_add(self.settings.life_ms);
         let mut stocks = self.stocks.lock();
@@ -334,7 +338,7 @@ impl GrantPool {
         self.report(&stocks);
     }
 
-    /// Forgets the ranges of a container that lost replicas or takes no more blocks.
+    /// Discards the ranges of a container that lost replicas or no longer accepts blocks.
     pub fn forget(&self, container: ContainerId) {
         let mut stocks = self.stocks.lock();
         for stock in stocks.values_mut() {

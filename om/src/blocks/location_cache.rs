@@ -1,4 +1,4 @@
-//! Container locations: members, addresses and epoch, as the SCM last reported them.
+//! A cache of container locations: the member datanodes, their addresses and the epoch, as the SCM last reported them.
 //!
 //! The first reader of an expired entry refreshes it, while other readers keep using it. If the SCM is unreachable or
 //! does not know the container, the cached entry stays in use: readers fail over between replicas and verify all data.
@@ -22,39 +22,40 @@ use super::scm_client::Scm;
 
 /// LIMIT: cached containers, about 200 bytes each: 5 PiB of full containers with three replicas.
 const ENTRIES_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
-/// LIMIT: distinct datanode addresses that entries share. Beyond it, sharing starts over.
+/// LIMIT: distinct datanode addresses that entries share. At the limit, the table of shared addresses is cleared.
 const ADDRESSES_MAX: usize = 1 << 16;
-/// How long a reader waits for the SCM if it can fall back on cached entries,
+/// How long a reader waits for the SCM if it can fall back on cached entries.
 const REFRESH_WAIT: Duration = Duration::from_secs(1);
-/// and if it cannot.
+/// How long a reader waits for the SCM if a container is not cached.
 const LOOKUP_WAIT: Duration = Duration::from_secs(10);
-/// For this long after a failure of the SCM, readers do not wait for the same failure again.
+/// After the SCM fails to respond, readers assume for this long that it is still down, and do not wait for it again.
 const OUTAGE_MS: u64 = 5_000;
-/// LIMIT: containers asked for in one call.
+/// LIMIT: containers in one request to the SCM.
 const ASK_MAX: usize = 1000;
-/// A refresh asked for within this time of the last answer gets that answer.
+/// An entry younger than this is returned even if the caller requests a refresh.
 const REFRESH_FLOOR_MS: u64 = 100;
 
-/// A container's replicas that count, in order, and the epoch of that membership.
+/// The datanodes that store a container, and the epoch of its membership.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Location {
-    /// Copies, or shards.
+    /// The container's replication or erasure coding scheme.
     pub replication: Replication,
-    /// In the container's order.
+    /// The member datanodes, in the container's order.
     pub members: Vec<Arc<NodeAddress>>,
-    /// For reads only: nodes that have a copy without being members, while too few members have a sound one.
+    /// Datanodes that have a replica but are not members. Used only for reads, and only while too few members have a
+    /// healthy replica.
     pub outsiders: Vec<Arc<NodeAddress>>,
-    /// Of the membership.
+    /// The epoch of the membership.
     pub epoch: u32,
-    /// The container that has its blocks by now, and that all of this is about.
+    /// The erasure-coded container into which the blocks were packed. If set, all other fields describe that container.
     pub packed: Option<ContainerId>,
 }
 
 impl Location {
-    /// As the SCM describes a container.
+    /// Converts the SCM's description of a container.
     ///
     /// # Errors
-    /// `InvalidArgument` where its replication is not known here.
+    /// `InvalidArgument` if this build does not know the container's replication.
     pub fn of(mut info: scm::ContainerInfo) -> Result<Self, Error> {
         let packed = info.packed.take().map(|packed| *packed);
         let packed_id = packed.as_ref().and_then(|packed| ContainerId::new(packed.id));
@@ -70,13 +71,13 @@ impl Location {
         self.members.iter().map(owned).collect()
     }
 
-    /// Under which id a block is read, and from whom.
+    /// Returns the id under which a block is stored, which differs after packing, and the datanodes to read it from.
     pub fn locate(&self, block: BlockId) -> (BlockId, LocatedBlock) {
         let scheme = self.replication.scheme();
         if let Some((packed, scheme)) = self.packed.zip(scheme)
             && let Some(id) = packed.block(block.local())
         {
-            // One has it whole; those with parity compute it.
+            // One data shard stores the whole block. The datanodes with parity shards can reconstruct it.
             let code = scheme.code();
             let holder = self.members.iter().skip(code.column(block.local())).take(1);
             let replicas = holder.chain(self.members.iter().skip(code.data())).map(owned).collect();
@@ -92,8 +93,12 @@ fn owned(address: &Arc<NodeAddress>) -> NodeAddress {
     NodeAddress::clone(address)
 }
 
-/// A copy becomes a member only when a member vouches for it, so the last member may die and leave nothing but outsiders. One may lack blocks, but
-/// what it has is right: a block never changes. Shards need no voucher, and are read by their place.
+/// Returns the non-member datanodes to read from. The result is empty unless too few members have a healthy replica.
+///
+/// A datanode becomes a member only after its replica has been verified against a member's. If the last member fails,
+/// only non-members may remain. Their replicas may lack blocks, but the blocks they have are correct, because blocks
+/// are immutable. This does not apply to erasure-coded containers, whose shards need no such verification and are read
+/// by position.
 fn outsiders(replication: Replication, replicas: Vec<scm::ReplicaInfo>) -> Vec<Arc<NodeAddress>> {
     let with_blocks = replicas.into_iter().filter(|replica| replica.blocks > 0);
     let (members, others): (Vec<_>, Vec<_>) = with_blocks.partition(|replica| replica.member);
@@ -109,7 +114,7 @@ struct Known {
     at_ms: u64,
 }
 
-/// See the module.
+/// Caches container locations, and requests missing or expired ones from the SCM.
 pub struct LocationCache {
     scm: Arc<dyn Scm>,
     clock: Arc<dyn Clock>,
@@ -117,7 +122,7 @@ pub struct LocationCache {
     known: Mutex<HashMap<ContainerId, Known>>,
     /// The latest address of each datanode, shared by the entries.
     addresses: Mutex<HashMap<Bytes, Arc<NodeAddress>>>,
-    /// Boot time until which the members are asked together with the leader.
+    /// Boot time until which requests go to all SCM members at once, without first waiting for the leader.
     leaderless_until_ms: AtomicU64,
     /// Boot time until which cached entries are not refreshed, because no member responded.
     unreachable_until_ms: AtomicU64,
@@ -126,7 +131,7 @@ pub struct LocationCache {
 }
 
 impl LocationCache {
-    /// An empty one.
+    /// Creates an empty cache whose entries expire after `ttl_ms`.
     pub fn new(
         scm: Arc<dyn Scm>,
         clock: Arc<dyn Clock>,
@@ -151,7 +156,7 @@ impl LocationCache {
         self.clock.boot().as_millis() as u64
     }
 
-    /// Takes note of what the SCM said. An older epoch than the known one is ignored.
+    /// Caches a location that the SCM reported, unless the cached one has a higher epoch.
     pub fn learn(&self, container: ContainerId, mut location: Location) {
         if location.members.is_empty() {
             return;
@@ -163,7 +168,7 @@ impl LocationCache {
             return;
         }
         if known.len() >= ENTRIES_MAX && !known.contains_key(&container) {
-            // Arbitrary entries are evicted; those in use are requested again.
+            // Evict arbitrary entries. Any that are still in use will be requested again.
             let go: Vec<ContainerId> = known.keys().copied().take(ENTRIES_MAX / 64).collect();
             go.iter().for_each(|container| drop(known.remove(container)));
         }
@@ -191,7 +196,8 @@ impl LocationCache {
         location.outsiders.shrink_to_fit();
     }
 
-    /// The location of a container where it is known and young, and not asked to be fresh.
+    /// Returns a container's cached location, or `None` if the caller must request it from the SCM because it is
+    /// missing, has expired, or needs the requested refresh.
     pub fn peek(&self, container: ContainerId, refresh: bool) -> Option<Arc<Location>> {
         let now_ms = self.now_ms();
         let mut known = self.known.lock();
@@ -201,17 +207,18 @@ impl LocationCache {
             return None;
         }
         if age >= self.life_ms {
-            // This caller asks the SCM; those after it meet the entry as young.
+            // This caller refreshes the entry. Resetting its age lets other callers keep using it meanwhile.
             entry.at_ms = now_ms;
             return None;
         }
         Some(entry.location.clone())
     }
 
-    /// Locations of containers, in their order.
+    /// Returns the locations of `containers`, in the same order.
     ///
     /// # Errors
-    /// Only for a container that is not cached: the SCM's error, or `ReplicasUnknown` if it knows no replica yet.
+    /// Fails only for a container that is not cached, with the SCM's error, or with `ReplicasUnknown` if the SCM knows
+    /// no replica yet.
     pub async fn get(&self, containers: &[ContainerId], refresh: bool) -> Result<Vec<Arc<Location>>, Error> {
         let found: Vec<Option<Arc<Location>>> = containers.iter().map(|id| self.peek(*id, refresh)).collect();
         let mut missing: Vec<u64> =
@@ -248,7 +255,7 @@ impl LocationCache {
         let leader_wait = if lasts(&self.leaderless_until_ms) { Duration::ZERO } else { LEADER_WAIT };
         let limit = if are_cached { REFRESH_WAIT } else { LOOKUP_WAIT };
         let Located { containers, leader_error } = locate(&*self.scm, ids, leader_wait, limit).await;
-        // A prompt refusal is no outage: the next request costs no waiting.
+        // A prompt error does not count as an outage, because the next request will not have to wait.
         let is_silent = leader_error.as_ref().is_some_and(|error| error.code == ErrorCode::Unavailable);
         let until_ms = if is_silent { self.now_ms().saturating_add(OUTAGE_MS) } else { 0 };
         self.leaderless_until_ms.store(until_ms, Ordering::Relaxed);
@@ -300,7 +307,7 @@ mod tests {
             let (_, located) = location.locate(ContainerId::new(1).unwrap().block(1).unwrap());
             let expected: Vec<_> = (1..=3 + u32::from(is_read)).map(node).collect();
             assert_eq!(located.replicas, expected, "{replication} {of_members:?} {of_outsider:?}");
-            assert_eq!(location.members.len(), 3, "nothing is written to an outsider");
+            assert_eq!(location.members.len(), 3, "a non-member must not receive writes");
         }
     }
 }

@@ -12,9 +12,9 @@ const LIFE_MS: u64 = 60_000;
 #[derive(Clone, Copy)]
 enum Behaviour {
     Silent,
-    /// Refuses, as an SCM on older state does.
+    /// Returns `ContainerNotFound`, as an SCM on older state does.
     NotFound,
-    /// Describes every container under this epoch.
+    /// Describes every container with this epoch.
     Epoch(u32),
 }
 
@@ -84,7 +84,7 @@ async fn a_cached_location_outlives_an_scm_that_is_silent_or_has_older_state() {
         clock.advance(REFRESH_FLOOR_MS);
         assert_eq!(epoch(&cache, 7, true).await.unwrap(), 2);
         if matches!(later, Silent) {
-            assert_eq!(scm.calls.load(Ordering::SeqCst), 2, "only the first reader waits for a silent SCM");
+            assert_eq!(scm.calls.load(Ordering::SeqCst), 2, "only the first reader waits for an unresponsive SCM");
         }
         *scm.behaviour.lock() = Epoch(3);
         clock.advance(OUTAGE_MS);

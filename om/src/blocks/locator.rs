@@ -15,18 +15,18 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::scm_client::{Scm, unexpected};
 
-/// How long only the leader is waited for.
+/// How long to wait for the leader before querying all members.
 pub(super) const LEADER_WAIT: Duration = Duration::from_millis(250);
-/// How long the members are waited for after the leader's refusal.
+/// How long to wait for the members after the leader returned an error.
 const AFTER_REFUSAL_WAIT: Duration = Duration::from_secs(1);
-/// How long further members are waited for once every container is located.
+/// How long to wait for more members once every container has been located.
 const MEMBERS_WAIT: Duration = Duration::from_millis(50);
 
 /// The result of [`locate`].
 pub(super) struct Located {
-    /// Descriptions of the containers, possibly several of one container and none of another.
+    /// Descriptions of the containers. A container can have several descriptions, or none.
     pub containers: Vec<ContainerInfo>,
-    /// Why the leader's response is not among them.
+    /// The leader's error, if the descriptions did not come from the leader.
     pub leader_error: Option<Error>,
 }
 
@@ -37,7 +37,8 @@ async fn list(scm: &dyn Scm, op: scm_request::Op) -> Result<Vec<ContainerInfo>, 
     }
 }
 
-/// Locates the containers `ids` within `limit`. The members are asked after `leader_wait`, or when the leader refuses.
+/// Locates the containers `ids`, taking at most `limit`. Queries all members if the leader fails or has not responded
+/// within `leader_wait`.
 pub(super) async fn locate(scm: &dyn Scm, ids: &[u64], leader_wait: Duration, limit: Duration) -> Located {
     let mut deadline = Instant::now() + limit;
     let request = GetContainers { containers: ids.to_vec() };

@@ -1,4 +1,5 @@
-//! Blocks outside the namespace: ranges fetched ahead from the SCM, where containers are, tokens for them.
+//! Block state outside the namespace: block ranges prefetched from the SCM, container locations, block tokens and read
+//! leases.
 
 mod block_sizes;
 pub mod grant_pool;

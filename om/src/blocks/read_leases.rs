@@ -1,8 +1,8 @@
-//! Read leases: blocks that running readers still need, which the purge of deleted keys must leave alone.
+//! Read leases, which keep the blocks of running reads from being purged after their key is deleted.
 //!
-//! A deleted block stays for `om.read_token_ttl`. A reader that takes longer renews a lease on its blocks within that
-//! time, and again before each lease ends. Leases live only in the leader's memory. A new leader therefore purges
-//! nothing for one lease period, by the end of which every running reader has renewed its lease there.
+//! A deleted block is retained for `om.read_token_ttl`. A reader that takes longer acquires a lease on its blocks
+//! within that time, and renews the lease before it expires. Leases are stored only in the leader's memory. A new
+//! leader therefore purges nothing for one lease period, during which every running reader renews its lease.
 //!
 //! All times are from the monotonic boot clock.
 
@@ -12,7 +12,7 @@ use std::time::Duration;
 use ozone_common::{Error, ErrorCode};
 use parking_lot::Mutex;
 
-/// The shortest lease. Readers on a busy machine could miss a shorter one.
+/// Minimum TTL of a lease. Readers on a busy machine could fail to renew a shorter lease in time.
 const LIFE_MIN: Duration = Duration::from_secs(5);
 /// LIMIT: leased blocks, at about 50 bytes each.
 const BLOCKS_MAX: usize = 4 << 20;
@@ -73,7 +73,8 @@ impl ReadLeases {
         }
     }
 
-    /// Returns how long the leader of `term` must still wait before it knows all leases.
+    /// Returns how long the leader of `term` must still wait until all running readers have renewed their leases with
+    /// it.
     pub fn unknown_for(&self, term: u64, now: Duration) -> Duration {
         let mut state = self.state.lock();
         self.prune(&mut state, now);

@@ -1,4 +1,4 @@
-//! Calls to the container manager.
+//! The OM's client for the SCM.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,18 +16,18 @@ use tokio::time::Instant;
 /// How long a call to the SCM may take.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// The container manager as the OM needs it.
+/// The OM's interface to the SCM.
 pub trait Scm: Send + Sync + 'static {
-    /// Carries out one operation.
+    /// Sends one operation to the SCM and returns its response.
     fn call(&self, op: scm_request::Op) -> BoxFuture<'_, Result<scm_response::Op, Error>>;
 
-    /// Returns a connection to each single member, for operations that need no leader.
+    /// Returns a client for each individual SCM member, for operations that need no leader.
     fn members(&self) -> &[Arc<dyn Scm>] {
         &[]
     }
 }
 
-/// The real one, over a session.
+/// Implements [`Scm`] over an RPC session.
 pub struct ScmClient {
     session: SessionClient,
     request_id: Arc<str>,
@@ -35,10 +35,10 @@ pub struct ScmClient {
 }
 
 impl ScmClient {
-    /// Connects on the first call.
+    /// Creates a client, which connects on its first call.
     ///
     /// # Errors
-    /// A malformed address.
+    /// Fails if an address is malformed.
     pub fn connect(addresses: Vec<String>, secret: ClusterSecret, env: Env) -> Result<Self, Error> {
         let mut group = Self::session(addresses.clone(), secret.clone(), env.clone())?;
         for address in addresses {
@@ -66,14 +66,14 @@ impl Scm for ScmClient {
         async move {
             let reply = self.session.call(request, &options).await?;
             let reply = scm::ScmResponse::decode(reply)
-                .map_err(|error| Error::internal(format!("the SCM's answer is malformed: {error}")))?;
-            reply.op.ok_or_else(|| Error::internal("the SCM's answer is empty"))
+                .map_err(|error| Error::internal(format!("failed to decode the SCM's response: {error}")))?;
+            reply.op.ok_or_else(|| Error::internal("the SCM's response is empty"))
         }
         .boxed()
     }
 }
 
-/// The SCM answered something else than was asked.
+/// Returns the error for an SCM response whose type does not match the request.
 pub(crate) fn unexpected(asked: &str) -> Error {
-    Error::new(ErrorCode::Internal, format!("the SCM answered {asked} with something else"))
+    Error::new(ErrorCode::Internal, format!("the SCM sent an unexpected response to {asked}"))
 }

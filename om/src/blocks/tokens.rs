@@ -1,4 +1,4 @@
-//! Block tokens: made here, checked by datanodes, stored nowhere.
+//! Block tokens. The OM issues them and datanodes verify them; they are never stored.
 
 use ozone_common::Error;
 use ozone_common::ErrorCode;
@@ -7,30 +7,31 @@ use ozone_common::limits::CLOCK_SKEW_MS;
 use ozone_common::token::{Claims, Operations, TokenKey};
 use ozone_proto::common::v1::Token;
 
-/// `max_length` of a read token that a lease issued. Reads ignore the field; it keeps a lease from extending itself.
+/// The `max_length` that marks a read token as issued under a lease. Reads ignore the field. The marker keeps such a
+/// token from being used to renew the lease indefinitely.
 const FROM_LEASE: u64 = 1;
 
-/// Makes tokens.
+/// Issues signed block tokens.
 pub struct TokenMaker {
     key: TokenKey,
     read_life_ms: u64,
 }
 
-/// Consecutive blocks of a container under an epoch.
+/// The consecutive blocks of one container that a token covers.
 #[derive(Clone, Copy, Debug)]
 pub struct Span {
-    /// Which container.
+    /// The container of the blocks.
     pub container: ContainerId,
-    /// The first block.
+    /// The local id of the first block.
     pub first_local: u32,
-    /// How many.
+    /// Number of blocks.
     pub count: u32,
-    /// The oldest epoch the token is good for.
+    /// The oldest epoch for which the token is valid.
     pub epoch: u32,
 }
 
 impl TokenMaker {
-    /// Takes the cluster's key and how long a token for reading lives.
+    /// Creates an issuer that signs with the cluster's `key`. Read tokens expire after `read_ttl_ms`.
     pub const fn new(key: TokenKey, read_life_ms: u64) -> Self {
         Self { key, read_life_ms }
     }
@@ -39,12 +40,12 @@ impl TokenMaker {
         Token::from_claims(claims, &self.key.sign(claims))
     }
 
-    /// For reading one block.
+    /// Issues a token for reading one block.
     pub fn read(&self, block: BlockId, epoch: u32, now_ms: u64) -> Token {
         self.read_token(block, epoch, now_ms, 0)
     }
 
-    /// Makes a token for reading one block under a read lease. It cannot be used to renew the lease.
+    /// Issues a token for reading one block under a read lease. The token cannot be used to renew the lease.
     pub fn leased_read(&self, block: BlockId, epoch: u32, now_ms: u64) -> Token {
         self.read_token(block, epoch, now_ms, FROM_LEASE)
     }
@@ -80,7 +81,8 @@ impl TokenMaker {
         })
     }
 
-    /// For writing the blocks of a grant, and reading them back, until the skew bound before it ends.
+    /// Issues a token for writing and reading the blocks of a grant. It expires [`CLOCK_SKEW_MS`] before the grant
+    /// does.
     pub fn write(&self, span: Span, grant_expires_ms: u64, max_length: u64) -> Token {
         self.make(&Claims {
             operations: Operations::WRITE.and(Operations::READ),
@@ -93,7 +95,7 @@ impl TokenMaker {
         })
     }
 
-    /// For sealing the blocks of a grant at what the survivors hold, and reading that.
+    /// Issues a token for sealing and reading the blocks of a grant on the replicas that survived a failed write.
     pub fn seal(&self, span: Span, grant_expires_ms: u64) -> Token {
         self.make(&Claims {
             operations: Operations::SEAL.and(Operations::READ),

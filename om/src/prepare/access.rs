@@ -1,4 +1,4 @@
-//! Which rights an operation needs, in one table.
+//! Maps each operation to the native ACL permissions that it requires.
 
 use bytes::Bytes;
 use ozone_common::acl::Right;
@@ -10,7 +10,7 @@ use ozone_proto::om::v1::{self as om, om_request::Op};
 use super::convert;
 use crate::core::command::{AclChange, Need, Object, VersionId};
 
-/// The object that a request names.
+/// Parses the ACL target of a request.
 pub fn object(named: Option<om::AclObject>) -> Result<Object, Error> {
     let om::AclObject { volume, bucket, key, prefix } = required(named, "object")?;
     if bucket.is_empty() {
@@ -18,21 +18,21 @@ pub fn object(named: Option<om::AclObject>) -> Result<Object, Error> {
     }
     let address = convert::address(Some(om::BucketAddress { volume, bucket }))?;
     match prefix {
-        true if !key.ends_with(b"/") => Err(Error::new(ErrorCode::InvalidPath, "a prefix ends in `/`")),
+        true if !key.ends_with(b"/") => Err(Error::new(ErrorCode::InvalidPath, "a prefix must end in `/`")),
         true => Ok(Object::Prefix(address, convert::key(key)?)),
         false if key.is_empty() => Ok(Object::Bucket(address)),
         false => Ok(Object::Key(address, convert::key(key)?, None)),
     }
 }
 
-/// A change of a list.
+/// Parses an ACL change from its mode and entries.
 pub fn change(mode: i32, entries: &[String]) -> Result<AclChange, Error> {
     let entries = entries.iter().map(|entry| entry.parse()).collect::<Result<_, _>>()?;
     match om::AclMode::try_from(mode) {
         Ok(om::AclMode::Add) => Ok(AclChange::Add(entries)),
         Ok(om::AclMode::Remove) => Ok(AclChange::Remove(entries)),
         Ok(om::AclMode::Set) => Ok(AclChange::Set(entries)),
-        _ => Err(Error::invalid(format!("mode {mode} of a change of rights is not known"))),
+        _ => Err(Error::invalid(format!("unknown ACL change mode {mode}"))),
     }
 }
 
@@ -44,7 +44,7 @@ fn bucket(address: &Option<om::BucketAddress>, right: Right) -> Result<Vec<Need>
     Ok(vec![Need { object: Object::Bucket(convert::address(address.clone())?), right }])
 }
 
-/// No key: the bucket's own directory.
+/// Requires `right` on a key. An empty key is the bucket's root directory, which requires `right` on the bucket.
 fn key(address: &Option<om::BucketAddress>, key: &Bytes, right: Right) -> Result<Vec<Need>, Error> {
     version(address, key, None, right)
 }
@@ -62,7 +62,7 @@ fn version(
     Ok(vec![Need { object, right }])
 }
 
-/// What the operations need that a check of access asks about.
+/// Returns the permissions that a `CheckAccess` request tests for.
 fn asked_about(request: &om::CheckAccess) -> Result<Vec<Need>, Error> {
     if request.object.is_none() {
         return Ok(Vec::new());
@@ -73,10 +73,11 @@ fn asked_about(request: &om::CheckAccess) -> Result<Vec<Need>, Error> {
     Ok(rights.into_iter().flatten().map(|right| Need { object: object.clone(), right }).collect())
 }
 
-/// What a call needs. Changes that only owners may make are judged where they are made, and so is each key of DeleteKeys.
+/// Returns the permissions that an operation requires. Owner-only changes, and the individual keys of `DeleteKeys`, are
+/// checked when the command executes.
 ///
 /// # Errors
-/// Names that are none.
+/// Fails if the request contains an invalid name.
 pub fn needs(op: &Op) -> Result<Vec<Need>, Error> {
     match op {
         Op::CreateVolume(r) => volume(&r.volume, Right::Create),
@@ -102,14 +103,14 @@ pub fn needs(op: &Op) -> Result<Vec<Need>, Error> {
         Op::SetTags(r) => key(&r.bucket, &r.key, Right::Write),
         Op::SetLock(r) => key(&r.bucket, &r.key, Right::Write),
         Op::SetS3Acl(r) => version(&r.bucket, &r.key, convert::version(&r.version)?, Right::WriteAcl),
-        // An append is answered with what is there.
+        // The response to an append includes the file's current state, so it also requires READ.
         Op::OpenFile(r) if r.mode() == om::OpenMode::Append => {
             Ok([key(&r.bucket, &r.path, Right::Read)?, key(&r.bucket, &r.path, Right::Write)?].concat())
         }
         Op::OpenFile(r) => key(&r.bucket, &r.path, Right::Create),
         Op::SetAttributes(r) => key(&r.bucket, &r.path, Right::Write),
         Op::RecoverLease(r) => key(&r.bucket, &r.path, Right::Write),
-        // And on the file, once that is known.
+        // The file's own ACL is checked during execution, once the lease has identified the file.
         Op::SyncFile(r) => bucket(&r.bucket, Right::Write),
         Op::ResumeFile(r) => bucket(&r.bucket, Right::Write),
         Op::ListOpenFiles(om::ListOpenFiles { bucket: address @ Some(_), .. }) => bucket(address, Right::List),
@@ -129,7 +130,7 @@ pub fn needs(op: &Op) -> Result<Vec<Need>, Error> {
         Op::GetAcl(r) => Ok(vec![Need { object: object(r.object.clone())?, right: Right::ReadAcl }]),
         Op::ChangeAcl(r) => Ok(vec![Need { object: object(r.object.clone())?, right: Right::WriteAcl }]),
         Op::CheckAccess(r) => asked_about(r),
-        // Owners and admins only.
+        // Restricted to owners and admins, which is checked elsewhere.
         Op::UpdateVolume(_)
         | Op::UpdateBucket(_)
         | Op::UpdateDirectory(_)
@@ -138,7 +139,7 @@ pub fn needs(op: &Op) -> Result<Vec<Need>, Error> {
         | Op::DeleteSnapshot(_)
         | Op::RenameSnapshot(_)
         | Op::ListOpenFiles(_)
-        // Nobody's data.
+        // These operations access no user's data.
         | Op::RenewLease(_)
         | Op::RenewRead(_)
         | Op::ListVolumes(_)
@@ -146,10 +147,10 @@ pub fn needs(op: &Op) -> Result<Vec<Need>, Error> {
         | Op::RenewGrant(_)
         | Op::ReleaseGrant(_)
         | Op::ReportFailedWrite(_)
-        // Judged by what the caller is to the tenant.
+        // Authorized by the caller's role in the tenant.
         | Op::ListIdentities(_)
         | Op::ChangeTenantUser(_)
-        // Judged by `authorise`.
+        // Checked by `authorize`.
         | Op::GetSecret(_)
         | Op::RevokeSecret(_)
         | Op::IssueToken(_)

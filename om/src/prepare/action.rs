@@ -1,4 +1,4 @@
-//! Operations and what they are about, as decisions, the audit trail and metrics name them.
+//! The action and resource of each request, as used for authorization, the audit log and metrics.
 
 use std::fmt;
 
@@ -9,20 +9,20 @@ use ozone_proto::om::v1::om_request::Op;
 
 macro_rules! actions {
     ($($(#[$doc:meta])* $name:ident = $text:literal, $changes:literal;)*) => {
-        /// An operation.
+        /// The type of an OM operation.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         #[repr(usize)]
         pub enum Action {
             $($(#[$doc])* $name,)*
         }
         impl Action {
-            /// Every action, in order of its number.
+            /// All actions, in the order of their discriminants.
             pub const ALL: &'static [Action] = &[$(Action::$name),*];
-            /// As the audit trail names it.
+            /// Returns the action's name in the audit log.
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$name => $text,)* }
             }
-            /// Whether it changes the namespace: then it has a line in the audit trail.
+            /// Returns whether the action is a change that is written to the audit log.
             pub const fn changes(self) -> bool {
                 match self { $(Self::$name => $changes,)* }
             }
@@ -31,7 +31,7 @@ macro_rules! actions {
 }
 
 actions! {
-    /// Make a volume.
+    /// Create a volume.
     CreateVolume = "CREATE_VOLUME", true;
     /// Describe a volume.
     InfoVolume = "INFO_VOLUME", false;
@@ -39,9 +39,9 @@ actions! {
     ListVolumes = "LIST_VOLUMES", false;
     /// Change a volume's owner or quotas.
     UpdateVolume = "UPDATE_VOLUME", true;
-    /// Remove a volume.
+    /// Delete a volume.
     DeleteVolume = "DELETE_VOLUME", true;
-    /// Make a bucket.
+    /// Create a bucket.
     CreateBucket = "CREATE_BUCKET", true;
     /// Describe a bucket.
     InfoBucket = "INFO_BUCKET", false;
@@ -49,27 +49,27 @@ actions! {
     ListBuckets = "LIST_BUCKETS", false;
     /// Change a bucket's properties.
     UpdateBucket = "UPDATE_BUCKET", true;
-    /// Remove a bucket.
+    /// Delete a bucket.
     DeleteBucket = "DELETE_BUCKET", true;
-    /// Change a setting of a bucket.
+    /// Change a bucket setting.
     PutSetting = "PUT_BUCKET_SETTING", true;
-    /// Read one.
+    /// Read a bucket setting.
     GetSetting = "GET_BUCKET_SETTING", false;
-    /// Find a bucket and all its settings, for judging who may use it.
+    /// Look up a bucket with all its settings, so that a gateway can authorize requests.
     LookupBucket = "LOOKUP_BUCKET", false;
-    /// Take blocks to write.
+    /// Acquire a grant of blocks to write.
     AcquireGrant = "ACQUIRE_GRANT", false;
-    /// Keep them longer.
+    /// Extend a grant.
     RenewGrant = "RENEW_GRANT", false;
-    /// Give them back.
+    /// Release a grant.
     ReleaseGrant = "RELEASE_GRANT", false;
-    /// Report replicas lost while writing.
+    /// Report replicas that failed during a write.
     ReportFailedWrite = "REPORT_FAILED_WRITE", true;
-    /// Make or replace a key.
+    /// Create or replace a key.
     CommitKey = "COMMIT_KEY", true;
-    /// Find a key.
+    /// Look up a key.
     LookupKey = "LOOKUP_KEY", false;
-    /// Find many keys.
+    /// Look up several keys.
     StatKeys = "STAT_KEYS", false;
     /// List keys.
     ListKeys = "LIST_KEYS", false;
@@ -77,115 +77,115 @@ actions! {
     ListVersions = "LIST_KEY_VERSIONS", false;
     /// Replace a key's tags.
     SetTags = "PUT_OBJECT_TAGGING", true;
-    /// Change a key's lock.
+    /// Change a key's retention or legal hold.
     SetLock = "PUT_OBJECT_LOCK", true;
     /// Replace a key's S3 ACL.
     SetS3Acl = "PUT_OBJECT_ACL", true;
-    /// Remove a key.
+    /// Delete a key.
     DeleteKey = "DELETE_KEY", true;
-    /// Remove keys.
+    /// Delete several keys.
     DeleteKeys = "DELETE_KEYS", true;
-    /// Make a directory.
+    /// Create a directory.
     CreateDirectory = "CREATE_DIRECTORY", true;
-    /// Change its properties.
+    /// Change a directory's properties.
     UpdateDirectory = "UPDATE_DIRECTORY", true;
-    /// Give a key or directory another path.
+    /// Rename a key or directory.
     RenameKey = "RENAME_KEY", true;
-    /// Remove a file or directory.
+    /// Delete a file or directory.
     DeletePath = "DELETE_PATH", true;
     /// Describe a file or directory.
     GetStatus = "GET_FILE_STATUS", false;
     /// Change mode, owner, times or extended attributes.
     SetAttributes = "SET_ATTRIBUTES", true;
-    /// Open a file to write to it.
+    /// Open a file for writing.
     OpenFile = "OPEN_FILE", true;
-    /// Add bytes to it, or close it.
+    /// Commit more data to an open file, or close it.
     SyncFile = "SYNC_FILE", true;
-    /// Go on with it through another gateway.
+    /// Resume writing an open file through another gateway.
     ResumeFile = "RESUME_FILE", true;
-    /// Close it for its writer.
+    /// Close a file on behalf of its writer.
     RecoverLease = "RECOVER_LEASE", true;
-    /// Keep files open.
+    /// Renew a writer's file leases.
     RenewLease = "RENEW_LEASE", false;
-    /// Keep blocks that are being read.
+    /// Renew the read lease on blocks that are being read.
     RenewRead = "RENEW_READ", false;
     /// List open files.
     ListOpenFiles = "LIST_OPEN_FILES", false;
     /// List a directory.
     ListStatus = "LIST_STATUS", false;
-    /// Add up a directory.
+    /// Summarize a directory's usage.
     GetContentSummary = "GET_CONTENT_SUMMARY", false;
-    /// Make a snapshot of a bucket.
+    /// Create a snapshot of a bucket or directory.
     CreateSnapshot = "CREATE_SNAPSHOT", true;
-    /// Remove one.
+    /// Delete a snapshot.
     DeleteSnapshot = "DELETE_SNAPSHOT", true;
-    /// Give one another name.
+    /// Rename a snapshot.
     RenameSnapshot = "RENAME_SNAPSHOT", true;
-    /// Describe one.
+    /// Describe a snapshot.
     InfoSnapshot = "SNAPSHOT_INFO", false;
-    /// List a bucket's.
+    /// List snapshots.
     ListSnapshots = "LIST_SNAPSHOT", false;
-    /// Compare two.
+    /// Compare two snapshots.
     DiffSnapshots = "SNAPSHOT_DIFF", false;
-    /// List the directories that may have some.
+    /// List snapshottable directories.
     ListSnapshottable = "LIST_SNAPSHOTTABLE_DIRECTORIES", false;
-    /// Read a list of rights.
+    /// Read a native ACL.
     GetAcl = "GET_ACL", false;
-    /// Change one.
+    /// Change a native ACL.
     ChangeAcl = "CHANGE_ACL", true;
-    /// Ask what the lists allow.
+    /// Check whether the native ACLs allow an access.
     CheckAccess = "CHECK_ACCESS", false;
-    /// Begin a multipart upload.
+    /// Start a multipart upload.
     InitiateUpload = "INITIATE_MULTIPART_UPLOAD", true;
-    /// Make or replace a part.
+    /// Create or replace a part.
     CommitPart = "COMMIT_MULTIPART_UPLOAD_PARTKEY", true;
-    /// List parts.
+    /// List an upload's parts.
     ListParts = "LIST_MULTIPART_UPLOAD_PARTS", false;
-    /// List uploads.
+    /// List multipart uploads.
     ListUploads = "LIST_MULTIPART_UPLOADS", false;
-    /// Join parts.
+    /// Complete a multipart upload.
     CompleteUpload = "COMPLETE_MULTIPART_UPLOAD", true;
-    /// Give an upload up.
+    /// Abort a multipart upload.
     AbortUpload = "ABORT_MULTIPART_UPLOAD", true;
-    /// Get or make a secret.
+    /// Get or create an S3 secret.
     GetSecret = "GET_S3_SECRET", true;
-    /// Remove a secret.
+    /// Revoke an S3 secret.
     RevokeSecret = "REVOKE_S3_SECRET", true;
-    /// Find the secret of an access key, for verifying signatures.
+    /// Look up the secret of an access key, so that a gateway can verify signatures.
     LookupSecret = "LOOKUP_S3_SECRET", false;
-    /// Make a delegation token.
+    /// Issue a delegation token.
     IssueToken = "GET_DELEGATION_TOKEN", true;
-    /// Extend one.
+    /// Renew a delegation token.
     RenewToken = "RENEW_DELEGATION_TOKEN", true;
-    /// End one.
+    /// Cancel a delegation token.
     CancelToken = "CANCEL_DELEGATION_TOKEN", true;
-    /// Find the password of one, for authenticating its holder.
+    /// Look up a delegation token's password, so that a gateway can authenticate its holder.
     LookupToken = "LOOKUP_DELEGATION_TOKEN", false;
-    /// Make, replace or remove a policy of users and groups.
+    /// Create, replace or delete an identity policy.
     PutPolicy = "PUT_POLICY", true;
-    /// List them.
+    /// List identity policies.
     ListPolicies = "LIST_POLICIES", false;
-    /// Change what a user or group has.
+    /// Change the policies of a user or group, or a group's members.
     ChangeIdentity = "CHANGE_IDENTITY", true;
     /// List users or groups.
     ListIdentities = "LIST_IDENTITIES", false;
-    /// Change who belongs to a tenant.
+    /// Change a user's assignment, role or secret in a tenant.
     ChangeTenantUser = "CHANGE_TENANT_USER", true;
-    /// How the service stands.
+    /// Get the OM's status.
     Status = "STATUS", false;
-    /// Which shards there are.
+    /// Get the map of namespace shards.
     GetShardMap = "GET_SHARD_MAP", false;
-    /// Have one more.
+    /// Add a namespace shard.
     AddShard = "ADD_SHARD", true;
-    /// Continue with older state.
+    /// Accept a rollback and continue with the older state.
     AcceptRollback = "ACCEPT_ROLLBACK", true;
-    /// Who belongs to the group of key-space managers.
+    /// Describe the members of the OM group.
     DescribeGroup = "DESCRIBE_GROUP", false;
-    /// Change that, or who leads.
+    /// Change the members or the leader of the OM group.
     ChangeGroup = "CHANGE_GROUP", true;
 }
 
-/// What an operation is about.
+/// The resource that an operation acts on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Resource {
     /// The service as a whole.
@@ -202,7 +202,7 @@ pub enum Resource {
     Secret(String),
     /// A delegation token, by its identifier.
     Token(Bytes),
-    /// A policy of users and groups.
+    /// An identity policy.
     Policy(String),
     /// A user or group.
     Identity(String),
@@ -235,7 +235,7 @@ fn acl_object(object: Option<&ozone_proto::om::v1::AclObject>) -> Resource {
     }
 }
 
-/// What a request asks for, and about what.
+/// Returns the action and the resource of a request.
 pub fn of(op: &Op) -> (Action, Resource) {
     let bucket = |address: &Option<ozone_proto::om::v1::BucketAddress>| {
         address.as_ref().map_or(Resource::Cluster, |at| Resource::Bucket(at.volume.clone(), at.bucket.clone()))

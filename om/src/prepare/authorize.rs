@@ -1,7 +1,8 @@
-//! Who may do what: one function, asked before anything else happens.
+//! The first authorization check for every request, based on the caller's role and user.
 //!
-//! Secrets are a user's own or an admin's business, and looking one up to verify a signature, or a bucket to judge who may use it, is for gateways that proved themselves. What users may do with volumes,
-//! buckets and keys is judged by their lists of rights ([`super::access`]), where those are in force.
+//! Only a secret's user or an admin can get or revoke the secret. Only authenticated gateways can look up secrets to
+//! verify signatures, or buckets to authorize requests. Access to volumes, buckets and keys is checked separately
+//! against native ACLs ([`super::access`]), if ACLs are enabled.
 
 use ozone_common::id::ClientId;
 use ozone_common::peer::PeerRole;
@@ -10,31 +11,32 @@ use ozone_rpc::session::IncomingCall;
 
 use super::action::{Action, Resource};
 
-/// Who asks.
+/// The identity of a request's caller.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Identity {
-    /// One incarnation of the process that asks.
+    /// The id of the calling process, which changes when the process restarts.
     pub client: ClientId,
-    /// What that process is.
+    /// The role of the calling process.
     pub role: PeerRole,
-    /// Whether it proved that it belongs to the cluster.
+    /// Whether the process authenticated with the cluster secret.
     pub proven: bool,
-    /// On whose behalf; empty = nobody's.
+    /// The user on whose behalf the call is made, or empty if the call is anonymous.
     pub user: String,
-    /// Whether that user may do everything.
+    /// Whether the user is a cluster admin.
     pub admin: bool,
-    /// Whether a gateway judged this very call by the rules of S3, and they allow it.
+    /// Whether a gateway has already authorized this call under S3's access rules.
     pub judged: bool,
 }
 
 impl Identity {
-    /// Who makes a call. The session layer settled whose name may be believed: a client's own on loopback in insecure mode,
-    /// and what a proven gateway says of a user that it authenticated.
+    /// Returns the identity of a call. The session layer has already decided which user names to trust: a client's own
+    /// name on loopback in insecure mode, and the name of a user that an authenticated gateway vouches for.
     ///
-    /// `judged` is what the call says about itself. A gateway that proved itself could as well speak for an admin, so believing it gives it no more than it has.
+    /// `gateway_authorized` is the flag in the request, and is trusted only from an authenticated gateway. Such a
+    /// gateway could also act as an admin, so trusting the flag gives it no additional privilege.
     pub fn of(call: &IncomingCall, judged: bool, admins: &[String]) -> Self {
         let proven = call.peer.proven;
-        // A client that proves nothing speaks for its session's user only, whatever its calls say.
+        // An unauthenticated client can act only as its session's user, regardless of the user in the call.
         let user = if proven { call.user.clone() } else { call.peer.user.clone() };
         let admin = !user.is_empty() && admins.contains(&user);
         let judged = judged && proven && call.peer.role == PeerRole::Gateway;
@@ -42,10 +44,10 @@ impl Identity {
     }
 }
 
-/// Decides.
+/// Checks that `identity` may perform `action` on `resource`.
 ///
 /// # Errors
-/// `PermissionDenied` where the identity may not, `Unauthenticated` where a user is needed and none is known.
+/// `PermissionDenied` if it may not, or `Unauthenticated` if the action requires a user and the call has none.
 pub fn authorise(identity: &Identity, action: Action, resource: &Resource) -> Result<(), Error> {
     let denied = |why: &str| {
         Err(Error::new(
@@ -56,7 +58,7 @@ pub fn authorise(identity: &Identity, action: Action, resource: &Resource) -> Re
     match identity.role {
         PeerRole::Client => {}
         PeerRole::Gateway if identity.proven => {}
-        _ => return denied("only clients and gateways use this service"),
+        _ => return denied("only clients and authenticated gateways may call the OM"),
     }
     match action {
         Action::LookupSecret | Action::LookupBucket | Action::LookupToken
@@ -64,8 +66,8 @@ pub fn authorise(identity: &Identity, action: Action, resource: &Resource) -> Re
         {
             Ok(())
         }
-        Action::LookupSecret | Action::LookupBucket | Action::LookupToken => denied("only gateways do"),
-        // The writer's side of block grants, and the state, belong to the process rather than to a user.
+        Action::LookupSecret | Action::LookupBucket | Action::LookupToken => denied("only gateways are allowed"),
+        // Grants belong to a process and not to a user, and reading the OM's status needs no user.
         Action::AcquireGrant
         | Action::RenewGrant
         | Action::ReleaseGrant
@@ -75,10 +77,10 @@ pub fn authorise(identity: &Identity, action: Action, resource: &Resource) -> Re
         | Action::Status => Ok(()),
         // The block tokens in the request are its authorization.
         Action::RenewRead => Ok(()),
-        // What nobody known may do is for the rules of S3 to say.
+        // An anonymous call is allowed only if a gateway has authorized it under S3's access rules.
         _ if identity.user.is_empty() && !identity.judged => Err(Error::new(
             ErrorCode::Unauthenticated,
-            format!("{} {resource}: a user is needed, and none is known", action.name()),
+            format!("{} {resource}: the request must have an authenticated user", action.name()),
         )),
         Action::ChangeGroup
         | Action::AddShard
@@ -88,11 +90,11 @@ pub fn authorise(identity: &Identity, action: Action, resource: &Resource) -> Re
         | Action::ChangeIdentity
             if !identity.admin =>
         {
-            denied("only admins do")
+            denied("only admins are allowed")
         }
         Action::GetSecret | Action::RevokeSecret => match resource {
             Resource::Secret(user) if identity.admin || *user == identity.user => Ok(()),
-            _ => denied("it is neither this user's own nor is the user an admin"),
+            _ => denied("only the secret's user and admins are allowed"),
         },
         _ => Ok(()),
     }

@@ -1,4 +1,5 @@
-//! From the wire's messages to settled commands: every name, length and number is checked here, once.
+//! Converts wire messages to the arguments of commands. Every name, length and number is validated once, in this
+//! module.
 
 use std::collections::HashMap;
 
@@ -23,78 +24,78 @@ use crate::core::command::{
 use crate::tables::key::{AttributesRow, ChecksumRow, Pair, pack_meta, pairs};
 use crate::tables::upload::UploadId;
 
-/// LIMIT: grants of an S3 ACL.
+/// LIMIT: grants in an S3 ACL.
 const S3_GRANTS_MAX: usize = 100;
-/// LIMIT: bytes of all standard headers of an object together.
+/// LIMIT: total bytes of an object's standard headers.
 const HEADERS_MAX: usize = 8 << 10;
-/// LIMIT: bytes of what says how an object is encrypted: names, a wrapped key, a context.
+/// LIMIT: total bytes of an object's encryption metadata: the key name, the wrapped key and the context.
 const ENCRYPTION_MAX: usize = 8 << 10;
-/// Bytes of a salt.
+/// Length of an encryption salt, in bytes.
 const SALT: usize = 16;
 
-/// A bucket's address.
+/// Validates a bucket's address.
 pub fn address(address: Option<om::BucketAddress>) -> Result<Address, Error> {
     let om::BucketAddress { volume, bucket } = required(address, "bucket")?;
     Ok(Address { volume: VolumeName::new(volume)?, bucket: BucketName::new(bucket)? })
 }
 
-/// A key.
+/// Validates a key name.
 pub fn key(key: Bytes) -> Result<KeyName, Error> {
     KeyName::new(key)
 }
 
-/// A path; `None`: the bucket's own directory.
+/// Validates a path. Returns `None` for the empty path, which is the bucket's root directory.
 pub fn path(path: Bytes) -> Result<Option<KeyName>, Error> {
     if path.is_empty() { Ok(None) } else { KeyName::new(path).map(Some) }
 }
 
-/// An upload's id. One that is malformed names none.
+/// Parses an upload id. A malformed id is reported as `UploadNotFound`.
 pub fn upload(text: &str) -> Result<UploadId, Error> {
     UploadId::parse(text).ok_or_else(|| crate::core::no_upload(text.escape_debug()))
 }
 
-/// A version's id; empty = none is named.
+/// Parses a version id. Returns `None` for an empty string.
 pub fn version(text: &str) -> Result<Option<VersionId>, Error> {
     if text.is_empty() {
         return Ok(None);
     }
-    let unknown = || Error::invalid(format!("version id `{}` is none", text.escape_debug()));
+    let unknown = || Error::invalid(format!("invalid version id `{}`", text.escape_debug()));
     VersionId::parse(text).map(Some).ok_or_else(unknown)
 }
 
-/// What becomes of what keys were before.
+/// Converts a bucket's versioning state.
 pub fn versioning(number: i32) -> Result<Versioning, Error> {
     match om::Versioning::try_from(number) {
         Ok(om::Versioning::Off) => Ok(Versioning::Off),
         Ok(om::Versioning::Enabled) => Ok(Versioning::Enabled),
         Ok(om::Versioning::Suspended) => Ok(Versioning::Suspended),
-        Err(_) => Err(Error::invalid(format!("versioning {number} is not known"))),
+        Err(_) => Err(Error::invalid(format!("unknown versioning state {number}"))),
     }
 }
 
-/// A part's number.
+/// Validates a part number.
 pub fn part(number: u32) -> Result<u16, Error> {
     match u16::try_from(number) {
         Ok(part) if part != 0 && number <= PART_NUMBER_MAX => Ok(part),
-        _ => Err(Error::invalid(format!("part number {number}; 1 to {PART_NUMBER_MAX} are possible"))),
+        _ => Err(Error::invalid(format!("part number must be from 1 to {PART_NUMBER_MAX}, not {number}"))),
     }
 }
 
-/// An MD5, or none.
+/// Validates an MD5 digest, which may be empty.
 pub fn md5(bytes: Bytes) -> Result<Bytes, Error> {
     if bytes.is_empty() || bytes.len() == 16 {
         Ok(bytes)
     } else {
-        Err(Error::invalid(format!("an MD5 of {} bytes", bytes.len())))
+        Err(Error::invalid(format!("an MD5 digest must be 16 bytes long, not {}", bytes.len())))
     }
 }
 
-/// A checksum with a value; `None` where there is none.
+/// Validates a checksum and its value. Returns `None` if no algorithm is set.
 pub fn checksum(sum: Option<om::Checksum>) -> Result<Option<ChecksumRow>, Error> {
     match sum.filter(|sum| sum.algorithm != 0) {
         Some(sum) if checksum_length(sum.algorithm) == Some(sum.value.len()) => Ok(Some(sum.into())),
         Some(sum) => Err(Error::invalid(format!(
-            "a checksum of algorithm {} with {} bytes; it is not known or not of that length",
+            "invalid checksum: algorithm {} is unknown or does not produce {} bytes",
             sum.algorithm,
             sum.value.len()
         ))),
@@ -102,18 +103,18 @@ pub fn checksum(sum: Option<om::Checksum>) -> Result<Option<ChecksumRow>, Error>
     }
 }
 
-/// Which checksum an upload is to have: an algorithm, no value.
+/// Validates the checksum algorithm and type of a new upload, and drops any value.
 pub fn checksum_kind(sum: Option<&om::Checksum>) -> Result<Option<ChecksumRow>, Error> {
     match sum.filter(|sum| sum.algorithm != 0) {
         None => Ok(None),
         Some(sum) if checksum_length(sum.algorithm).is_none() => {
-            Err(Error::invalid(format!("checksum algorithm {} is not known", sum.algorithm)))
+            Err(Error::invalid(format!("unknown checksum algorithm {}", sum.algorithm)))
         }
         Some(sum) => Ok(Some(ChecksumRow { composite: sum.composite, algorithm: sum.algorithm, ..Default::default() })),
     }
 }
 
-/// Conditions.
+/// Validates the preconditions of a request.
 pub fn conditions(wire: Option<om::Conditions>) -> Result<Conditions, Error> {
     let wire = wire.unwrap_or_default();
     let tag = |bytes, parts| Ok::<_, Error>(Some((md5(bytes)?, parts)).filter(|(md5, _)| !md5.is_empty()));
@@ -131,7 +132,7 @@ fn check_sizes(meta: &om::ObjectMeta) -> Result<(), Error> {
         |map: &std::collections::HashMap<String, String>| map.iter().map(|(n, v)| n.len() + v.len()).sum::<usize>();
     let user = size(&meta.user);
     if user > USER_METADATA_MAX {
-        let message = format!("user metadata of {user} bytes; {USER_METADATA_MAX} are the most");
+        let message = format!("user metadata of {user} bytes exceeds the maximum of {USER_METADATA_MAX} bytes");
         return Err(Error::new(ErrorCode::MetadataTooLarge, message));
     }
     s3_acl(meta.acl.as_ref())?;
@@ -139,60 +140,62 @@ fn check_sizes(meta: &om::ObjectMeta) -> Result<(), Error> {
     meta.lock.map(lock).transpose()?;
     let headers = size(&meta.headers);
     if headers > HEADERS_MAX {
-        let message = format!("headers of {headers} bytes; {HEADERS_MAX} are the most");
+        let message = format!("headers of {headers} bytes exceed the maximum of {HEADERS_MAX} bytes");
         return Err(Error::new(ErrorCode::MetadataTooLarge, message));
     }
     if let Some(om::Encryption { key, wrapped, context, salt, .. }) = &meta.encryption {
         self::salt(salt.clone())?;
         let size = key.len() + wrapped.len() + context.len();
         if size > ENCRYPTION_MAX {
-            let message = format!("{size} bytes say how the object is encrypted; {ENCRYPTION_MAX} are the most");
+            let message = format!("encryption metadata of {size} bytes exceeds the maximum of {ENCRYPTION_MAX} bytes");
             return Err(Error::new(ErrorCode::MetadataTooLarge, message));
         }
     }
     Ok(())
 }
 
-/// What the key of encrypted bytes is made with; none where they are plain.
+/// Validates the salt from which the data's encryption key is derived. The salt is empty for unencrypted data.
 pub fn salt(bytes: Bytes) -> Result<Bytes, Error> {
     match bytes.len() {
         0 | SALT => Ok(bytes),
-        length => Err(Error::invalid(format!("a salt of {length} bytes; {SALT} are needed"))),
+        length => Err(Error::invalid(format!("an encryption salt must be {SALT} bytes long, not {length}"))),
     }
 }
 
-/// How many of `length` stored bytes are not the object's own.
+/// Checks that the encryption overhead does not exceed the stored length.
 pub fn overhead(overhead: u64, length: u64) -> Result<u64, Error> {
     match overhead <= length {
         true => Ok(overhead),
-        false => Err(Error::invalid(format!("{overhead} bytes of {length} cannot be added by encryption"))),
+        false => Err(Error::invalid(format!("encryption overhead {overhead} exceeds the stored length {length}"))),
     }
 }
 
-/// The S3 ACL of an object.
+/// Validates an object's S3 ACL.
 pub fn s3_acl(acl: Option<&om::S3Acl>) -> Result<(), Error> {
     let grants = acl.map_or(&[][..], |acl| &acl.grants);
     if grants.len() > S3_GRANTS_MAX {
-        return Err(Error::invalid(format!("an ACL of {} grants; {S3_GRANTS_MAX} are the most", grants.len())));
+        return Err(Error::invalid(format!("ACL of {} grants exceeds the maximum of {S3_GRANTS_MAX}", grants.len())));
     }
     grants.iter().filter(|grant| !grant.user.is_empty()).try_for_each(|grant| name(&grant.user, "a grantee"))
 }
 
-/// Tags, of which an object or bucket can have so many.
+/// Validates at most `limit` tags of an object or bucket, and sorts them by name.
 pub fn tags(tags: HashMap<String, String>, most: usize) -> Result<Vec<Pair>, Error> {
     tag::check(tags.iter().map(|(name, value)| (name.as_str(), value.as_str())), most)?;
     Ok(pairs(tags))
 }
 
-/// A lock. Where nothing is retained, there is no time for it.
+/// Validates an object lock. A retention mode and a retain-until time must be set together.
 pub fn lock(lock: om::Lock) -> Result<om::Lock, Error> {
     match (lock.mode, lock.until_ms) {
         (0, 0) | (1 | 2, 1..) => Ok(lock),
-        (mode, until_ms) => Err(Error::invalid(format!("a lock of mode {mode} until {until_ms}"))),
+        (mode, until_ms) => {
+            Err(Error::invalid(format!("invalid object lock: mode {mode}, retained until {until_ms} ms")))
+        }
     }
 }
 
-/// How long new keys are retained.
+/// Validates a bucket's default retention.
 pub fn bucket_lock(lock: om::BucketLock) -> Result<BucketLockRow, Error> {
     let om::BucketLock { mode, days, years } = lock;
     match (mode, days, years) {
@@ -200,27 +203,28 @@ pub fn bucket_lock(lock: om::BucketLock) -> Result<BucketLockRow, Error> {
             Ok(BucketLockRow { mode, days, years })
         }
         _ => Err(Error::invalid(format!(
-            "retention of mode {mode} for {days} days and {years} years: either of them is possible, to {RETENTION_DAYS_MAX} and {RETENTION_YEARS_MAX}"
+            "invalid default retention (mode {mode}, {days} days, {years} years): set a mode and either 1 to \
+             {RETENTION_DAYS_MAX} days or 1 to {RETENTION_YEARS_MAX} years"
         ))),
     }
 }
 
-/// How an object's bytes are kept; `None`: as its bucket says.
+/// Parses an object's replication. Returns `None` for an empty string, which selects the bucket's replication.
 fn replication(text: &str) -> Result<Option<Replication>, Error> {
     if text.is_empty() { Ok(None) } else { Replication::asked(text).map(Some) }
 }
 
-/// How a key comes about.
+/// Converts the origin of a new key to its S3 event type.
 pub fn origin(number: i32) -> Result<What, Error> {
     match om::KeyOrigin::try_from(number) {
         Ok(om::KeyOrigin::Put) => Ok(What::Put),
         Ok(om::KeyOrigin::Copy) => Ok(What::Copy),
         Ok(om::KeyOrigin::Form) => Ok(What::Post),
-        Err(_) => Err(Error::invalid(format!("origin {number} of a key is not known"))),
+        Err(_) => Err(Error::invalid(format!("unknown key origin {number}"))),
     }
 }
 
-/// What belongs to an object besides its bytes.
+/// Validates an object's metadata and converts it to its stored form.
 pub fn facts(meta: Option<om::ObjectMeta>) -> Result<Facts, Error> {
     let meta = meta.unwrap_or_default();
     check_sizes(&meta)?;
@@ -230,7 +234,7 @@ pub fn facts(meta: Option<om::ObjectMeta>) -> Result<Facts, Error> {
     Ok(Facts { etag_md5, etag_parts, checksum, content_type, meta, attributes: None, replication })
 }
 
-/// The same of an object that an upload will make: no etag, and only the kind of a checksum.
+/// Validates and converts the metadata of a new multipart upload, which has no ETag and no checksum value yet.
 pub fn upload_facts(meta: Option<om::ObjectMeta>) -> Result<Facts, Error> {
     let meta = meta.unwrap_or_default();
     check_sizes(&meta)?;
@@ -239,10 +243,10 @@ pub fn upload_facts(meta: Option<om::ObjectMeta>) -> Result<Facts, Error> {
     Ok(Facts { checksum, content_type, meta, replication, ..Facts::default() })
 }
 
-/// A change of what only filesystems know.
+/// Validates a change to filesystem attributes.
 ///
 /// # Errors
-/// `InvalidArgument`: a mode beyond 07777, a name of a user, group or attribute that is empty or too long.
+/// `InvalidArgument` if the mode exceeds 07777, or the name of an owner, group or attribute is empty or too long.
 pub fn attributes(set: om::SetAttributes) -> Result<SetAttributes, Error> {
     check_mode(set.mode)?;
     let mut extended: Vec<(String, Bytes)> = set.extended.into_iter().collect();
@@ -264,10 +268,10 @@ pub fn attributes(set: om::SetAttributes) -> Result<SetAttributes, Error> {
     })
 }
 
-/// What filesystems know of a file or directory that is made; `None` where nobody says anything.
+/// Validates the filesystem attributes of a new file or directory. Returns `None` if no attribute is set.
 ///
 /// # Errors
-/// `InvalidArgument`: a mode beyond 07777, a group with a name that is too long, extended attributes.
+/// `InvalidArgument` if the mode exceeds 07777, the group name is too long, or extended attributes are present.
 pub fn new_attributes(attributes: Option<om::Attributes>) -> Result<Option<AttributesRow>, Error> {
     let Some(om::Attributes { mode, group, accessed_ms, extended, block_size }) = attributes else { return Ok(None) };
     check_mode(mode)?;
@@ -275,7 +279,7 @@ pub fn new_attributes(attributes: Option<om::Attributes>) -> Result<Option<Attri
         name(&group, "a group")?;
     }
     if !extended.is_empty() {
-        return Err(Error::invalid("extended attributes are set once the file or directory is there"));
+        return Err(Error::invalid("extended attributes can be set only after the file or directory is created"));
     }
     let mode = mode.map_or(0, |mode| mode + 1);
     let row = AttributesRow { mode, group, accessed_ms, extended: Vec::new(), block_size };
@@ -284,25 +288,26 @@ pub fn new_attributes(attributes: Option<om::Attributes>) -> Result<Option<Attri
 
 fn check_mode(mode: Option<u32>) -> Result<(), Error> {
     match mode.filter(|mode| *mode > 0o7777) {
-        Some(mode) => Err(Error::invalid(format!("mode {mode:o}; 7777 is the most"))),
+        Some(mode) => Err(Error::invalid(format!("mode {mode:o} exceeds the maximum of 7777"))),
         None => Ok(()),
     }
 }
 
-/// A name of one to 255 bytes.
+/// Checks that a name is 1 to 255 bytes long. `subject` describes its bearer in the error message.
 pub fn name(name: &str, of: &str) -> Result<(), Error> {
     match name.len() {
         1..=PATH_PART_LENGTH_MAX => Ok(()),
         length => {
-            Err(Error::invalid(format!("{of} with a name of {length} bytes; 1 to {PATH_PART_LENGTH_MAX} are possible")))
+            Err(Error::invalid(format!("the name of {of} must be 1 to {PATH_PART_LENGTH_MAX} bytes, not {length}")))
         }
     }
 }
 
-/// The bytes of a commit.
+/// Validates the data of a commit, which is either blocks or an inline value.
 ///
 /// # Errors
-/// `InvalidArgument`: both blocks and inline bytes. `ChecksumMismatch`: the inline bytes do not match the writer's `crc`.
+/// - `InvalidArgument` if the commit has both, or has inline bytes without `is_inline`.
+/// - `ChecksumMismatch` if the inline bytes do not match the writer's `crc`.
 pub fn data(
     blocks: Vec<Block>,
     ids: Vec<u64>,
@@ -311,18 +316,18 @@ pub fn data(
     crc: Option<u32>,
 ) -> Result<Data, Error> {
     match is_inline {
-        true if !blocks.is_empty() => Err(Error::invalid("a commit has blocks or inline bytes, not both")),
+        true if !blocks.is_empty() => Err(Error::invalid("a commit cannot have both blocks and inline bytes")),
         true if crc.is_some_and(|crc| crc != ozone_common::checksum::crc32c(&inline)) => Err(Error::new(
             ozone_common::ErrorCode::ChecksumMismatch,
             "commit refused: the inline bytes were corrupted on their way to the OM; write the object again",
         )),
         true => Ok(Data::Inline(inline)),
-        false if !inline.is_empty() => Err(Error::invalid("inline bytes in a commit that says it has none")),
+        false if !inline.is_empty() => Err(Error::invalid("a commit has inline bytes but is not marked as inline")),
         false => Ok(Data::Blocks { blocks, grants: grants(ids) }),
     }
 }
 
-/// Grants that a commit draws from.
+/// Returns the ids of a commit's grants, sorted and without duplicates.
 pub fn grants(ids: Vec<u64>) -> Vec<GrantId> {
     let mut ids: Vec<GrantId> = ids.into_iter().map(GrantId).collect();
     ids.sort_unstable();

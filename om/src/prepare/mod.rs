@@ -1,4 +1,5 @@
-//! What is settled on the leader before a change is executed: who asks, whether they may, names, times, ids.
+//! Prepares a request on the leader before it executes: identifies and authorizes the caller, and validates the
+//! arguments.
 
 pub mod access;
 pub mod action;

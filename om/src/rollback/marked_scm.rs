@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use crate::blocks::scm_client::Scm;
 use crate::tables::marks::ScmMark;
 
-/// An SCM client that presents the latest state of the SCM that the OM has seen. An SCM that lacks it refuses the call.
+/// An SCM client that sends the latest SCM mark that the OM has seen. An SCM whose state lacks that mark rejects the
+/// call.
 pub(crate) struct MarkedScm {
     inner: Arc<dyn Scm>,
     seen: Mutex<ScmMark>,

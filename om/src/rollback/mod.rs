@@ -1,9 +1,9 @@
 //! Detects that the OM started on older state, and fences it if it did (docs/operations/rollback.md).
 //!
 //! After changes, the leader logs a checkpoint and has the SCM store its mark. The OM is *behind* if its timeline does
-//! not contain the mark that the SCM holds. It then refuses all changes and frees no blocks, but it still answers reads.
+//! not contain the mark that the SCM holds. It then rejects all changes and frees no blocks, but still serves reads.
 //!
-//! The same exchange gives the OM its mark of the SCM, which it stores before it grants the ids of an allocation.
+//! The same exchange returns the SCM's own mark, which the OM stores before it grants the ids of an allocation.
 
 mod marked_scm;
 pub(crate) mod unrecorded;
@@ -29,18 +29,18 @@ use crate::log::Log;
 use crate::service::Om;
 use crate::tables::marks::{self, TIMELINE};
 
-/// How often the leader checks for changes that need a checkpoint. A copy of the OM that is older by less than this
-/// cannot be detected.
+/// How often the leader checks for changes that need a checkpoint. A rollback by less than this interval cannot be
+/// detected.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(100);
 /// How often the marks are compared when nothing changes.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long after the start of the process changes wait for the first comparison. If the SCM does not answer in that
-/// time, changes that need no blocks go ahead.
+/// How long after process startup a change waits for the first comparison. If the SCM does not respond in that time,
+/// changes that need no blocks are accepted.
 const FIRST_COMPARISON_WAIT: Duration = Duration::from_secs(5);
-/// The minimum of that wait.
+/// Minimum time that a change waits for the first comparison.
 const FIRST_COMPARISON_WAIT_MIN: Duration = Duration::from_secs(1);
-/// Sequence numbers that are skipped after a rollback, beyond the SCM's mark. They are the source of version, bucket
-/// and grant ids, and the lost history may have issued more after its last checkpoint.
+/// Number of sequence numbers to skip beyond the SCM's mark after a rollback. Version, bucket and grant ids are derived
+/// from sequence numbers, and the lost history may have issued more of them after its last checkpoint.
 const SKIPPED_SEQUENCES: u64 = 1 << 24;
 
 /// The result of the last comparison.
@@ -51,7 +51,7 @@ enum Verdict {
     Unknown,
     /// Neither manager is behind.
     Current,
-    /// The SCM is behind, with its cause and next step.
+    /// The SCM is behind. The string describes the cause and the admin's next step.
     ScmBehind(String),
     /// This OM is behind.
     Behind {
@@ -80,9 +80,9 @@ struct Exchange {
 /// The OM's fence against rollbacks.
 pub(crate) struct Fence {
     scm: Arc<MarkedScm>,
-    /// The boot time at the start of the process.
+    /// The boot clock's time at process startup.
     started: Duration,
-    /// Whether changes may go ahead without looking at `verdict`.
+    /// Whether changes are accepted without checking `verdict`.
     is_open: AtomicBool,
     verdict: Mutex<Verdict>,
     /// Held during a comparison, so that concurrent callers do not each log a checkpoint.
@@ -95,7 +95,7 @@ impl Fence {
         Self { scm, started, is_open, verdict, exchange }
     }
 
-    /// Returns the cause and the next step if this OM is behind.
+    /// Returns a message with the cause and the admin's next step if this OM is behind.
     pub fn behind(&self) -> Option<String> {
         let Verdict::Behind { lost, sequence } = *self.verdict.lock() else { return None };
         let seen = if sequence > lost.sequence { format!("command {sequence}") } else { lost.to_string() };
@@ -130,19 +130,20 @@ impl Fence {
     }
 }
 
-/// A retry is pointless until an admin acts.
+/// Returns the error for a fenced request. It is not retryable, because an admin must act first.
 fn refusal(cause: String) -> Error {
     Error::new(ErrorCode::SafeMode, cause).with_retry(RetryClass::Never)
 }
 
 impl<L: Log> Om<L> {
-    /// Refuses a change while this OM is behind. The first change after a start waits for the comparison.
+    /// Rejects a change while this OM is behind. The first change after startup waits for the comparison.
     pub(crate) async fn admit_change(&self) -> Result<(), Error> {
         if self.fence.is_open.load(Ordering::Relaxed) {
             return Ok(());
         }
         if self.fence.is_unknown() {
-            // A missing quorum is reported as such, and does not use up the wait for the SCM.
+            // Check for a quorum first, so that its absence is reported as such and does not use up the wait for the
+            // SCM.
             self.log.read_barrier().await?;
             let running = self.env.clock.boot().saturating_sub(self.fence.started);
             let wait = FIRST_COMPARISON_WAIT.saturating_sub(running).max(FIRST_COMPARISON_WAIT_MIN);
@@ -158,7 +159,7 @@ impl<L: Log> Om<L> {
         self.fence.refuse_if_behind()
     }
 
-    /// Returns whether background work may change the state: this member leads and is not behind.
+    /// Returns whether background tasks may change the state, which requires that this member leads and is not behind.
     pub(crate) async fn may_work(&self) -> bool {
         self.log.state().leader && self.admit_change().await.is_ok()
     }
@@ -168,7 +169,7 @@ impl<L: Log> Om<L> {
         if self.fence.is_unknown() {
             self.compare_once().await?;
         }
-        // Another member may have led since this one last compared.
+        // Another member may have been the leader since this member last compared marks.
         self.fence.scm.raise(marks::scm(&*self.log.store()).map_err(|error| store(&error))?);
         self.fence.refuse_if_either_is_behind()
     }
@@ -184,8 +185,8 @@ impl<L: Log> Om<L> {
         Ok(())
     }
 
-    /// Refuses to free blocks unless the SCM holds a checkpoint of the current state. So no older copy of the OM can
-    /// later reuse the queue positions of these deletes undetected.
+    /// Refuses to free blocks unless the SCM holds a checkpoint of the current state. Otherwise, an OM restored from an
+    /// older copy could reuse the queue positions of these deletes without being detected.
     pub(crate) async fn admit_deletes(&self) -> Result<(), Error> {
         let mut exchange = self.fence.exchange.lock().await;
         self.compare(&mut exchange).await?;
@@ -201,7 +202,7 @@ impl<L: Log> Om<L> {
         Ok(())
     }
 
-    /// Continues with the current state although the SCM has seen a later one.
+    /// Continues with the current state although the SCM has seen a later state of the OM.
     pub(crate) async fn accept_rollback(&self) -> Result<(), Error> {
         let mut exchange = self.fence.exchange.lock().await;
         self.compare(&mut exchange).await?;
@@ -239,13 +240,14 @@ impl<L: Log> Om<L> {
         let reply = match self.scm.call(scm_request::Op::CompareMarks(request.clone())).await {
             Ok(scm_response::Op::MarksCompared(reply)) => reply,
             Ok(_) => return Err(unexpected("CompareMarks")),
-            // An SCM of an earlier release keeps no marks.
+            // An SCM of an earlier release does not store marks.
             Err(error) if error.code == ErrorCode::NotSupported => {
                 scm::MarksCompared { marks: request.marks, ..Default::default() }
             }
             Err(error) => return Err(error),
         };
-        // ORDER: after the SCM's answer. The rows then contain every mark that this group's history ever gave it.
+        // ORDER: the barrier follows the SCM's response, so the rows contain every mark that this group's history has
+        // sent to the SCM.
         self.log.read_barrier().await?;
         let (view, marks) = (self.log.store(), reply.marks.unwrap_or_default());
         let held = Mark::from(marks.om);
@@ -255,8 +257,8 @@ impl<L: Log> Om<L> {
                 missing.push(mark);
             }
         }
-        // An SCM that an earlier release left has no mark, only the position of the last delete. The leader's checkpoint
-        // is newer than any delete that its history handed over; a follower's may not be.
+        // State written by an earlier SCM release has no mark, only the position of the last delete. The leader's
+        // checkpoint is newer than any delete that its history sent to the SCM, but a follower's may not be.
         let lacks_deletes = state.leader && held.sequence == 0 && reply.om_delete_sequence > head.sequence;
         let is_current = missing.is_empty() && !lacks_deletes;
         let lost = missing.into_iter().fold(held, Mark::later);
@@ -285,7 +287,7 @@ pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken
             let (state, now) = (om.log.state(), om.env.clock.boot());
             let is_current = *om.fence.verdict.lock() == Verdict::Current;
             let has_changes = state.leader && is_current && (state.applied > exchange.covered || !exchange.is_recorded);
-            // A follower that was found current stays so by following its leader.
+            // A follower that was current stays current by replicating its leader, so it needs no further comparisons.
             let is_idle_due = state.led && (state.leader || !is_current) && now >= next_idle;
             let compared = if has_changes || is_idle_due { Some(om.compare(&mut exchange).await) } else { None };
             drop(exchange);

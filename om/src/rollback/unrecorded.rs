@@ -1,7 +1,7 @@
-//! Locates containers that the SCM has no record of, because it started on older state, from the datanodes' reports.
+//! Uses datanode reports to locate containers that the SCM has no record of because it started on older state.
 //!
-//! A report does not say whether a replica is a full copy or a shard. Reading a shard as a copy could return wrong
-//! bytes, so a container of an erasure-coded key is used only if its reports leave no doubt.
+//! A report does not say whether a replica is a full replica or a shard. Reading a shard as a full replica could return
+//! wrong data, so a container of an erasure-coded key is used only if its reports are unambiguous.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::log::Log;
 use crate::service::Om;
 
 impl<L: Log> Om<L> {
-    /// Returns the locations of the containers of a key with this replication, some of which have no record.
+    /// Returns the locations of a key's containers, some of which the SCM has no record of. `replication` is the key's.
     pub(crate) async fn locate_unrecorded(
         &self,
         containers: &[ContainerId],
@@ -57,6 +57,7 @@ impl<L: Log> Om<L> {
     }
 }
 
+/// Infers a container's location from its replica reports, or returns `None` if the reports are ambiguous.
 fn infer(mut replicas: Vec<scm::ReplicaInfo>, replication: Replication) -> Option<Location> {
     replicas.retain(|replica| replica.blocks > 0);
     let epoch = replicas.iter().map(|replica| replica.epoch).max()?;
@@ -65,12 +66,14 @@ fn infer(mut replicas: Vec<scm::ReplicaInfo>, replication: Replication) -> Optio
         let members = members.into_iter().map(Arc::new).collect();
         Location { replication, members, outsiders: Vec::new(), epoch, packed: None }
     };
-    // Only a container of shards has more members than a container of small copies.
+    // Small blocks of an erasure-coded key are replicated instead. A shard number above their replica count proves
+    // that the container holds shards.
     if replication.scheme().is_some() && replicas.iter().any(|replica| replica.shard as usize > small.replicas()) {
         let holder = |shard| replicas.iter().find(|replica| replica.shard as usize == shard)?.address.clone();
         return Some(location(replication, (1..=replication.replicas()).map(holder).collect::<Option<_>>()?));
     }
-    // Closed shards never have the same digest. An open container of shards has one on each of its members.
+    // Two members with the same digest prove that the container is replicated, because closed shards never share a
+    // digest. Open replicas have no digest, and an open container of shards has a shard on each member.
     let has_twin = |one: &scm::ReplicaInfo| {
         !one.digest.is_empty() && replicas.iter().any(|other| other.shard != one.shard && other.digest == one.digest)
     };
@@ -84,7 +87,7 @@ fn infer(mut replicas: Vec<scm::ReplicaInfo>, replication: Replication) -> Optio
 mod tests {
     use super::*;
 
-    /// Replicas are (shard, digest); 0 stands for an open replica without a digest.
+    /// Infers a location from replicas given as (shard, digest). Digest 0 stands for an open replica, which has none.
     fn check(replication: &str, replicas: &[(u32, u8)]) -> Option<(bool, Vec<u32>)> {
         let report = |(shard, digest): &(u32, u8)| scm::ReplicaInfo {
             address: Some(NodeAddress { data_port: *shard, ..NodeAddress::default() }),
@@ -104,7 +107,7 @@ mod tests {
         let coded = "rs-3-2-1024k";
         assert_eq!(check(coded, &[(5, 5), (1, 1), (3, 3), (2, 2), (4, 4)]), Some((true, vec![1, 2, 3, 4, 5])));
         assert_eq!(check(coded, &[(1, 7), (2, 7)]), Some((false, vec![1, 2])));
-        assert_eq!(check(coded, &[(1, 1), (2, 2), (3, 3)]), None, "three shards, or three copies that differ");
+        assert_eq!(check(coded, &[(1, 1), (2, 2), (3, 3)]), None, "three shards, or three full replicas that differ");
         assert_eq!(check(coded, &[(1, 1), (1, 1)]), None, "two replicas of one shard");
         assert_eq!(check(coded, &[(1, 0), (2, 0), (3, 0)]), None, "open replicas");
     }

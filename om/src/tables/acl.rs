@@ -1,4 +1,7 @@
-//! Lists of rights, as rows of volumes, buckets, directories and keys have them; `prefix`: bucket id ‖ a beginning of keys that ends in `/` → who may do what below it.
+//! Native ACL entries, which are stored in the rows of volumes, buckets, directories and keys, and the table of prefix
+//! ACLs.
+//!
+//! `prefix`: bucket id ‖ key prefix ending in `/` → [`PrefixRow`].
 
 use bytes::Bytes;
 use ozone_common::acl::{Entry, Right, Rights, Scope, Subject};
@@ -7,39 +10,39 @@ use ozone_kvstore::{Read, Result, Table};
 
 use super::key;
 
-/// The table of prefixes.
+/// The table of prefix ACLs.
 pub const TABLE: Table = Table("prefix");
 
-/// An entry. Tags 1–4 in use.
+/// One entry of a native ACL. Tags 1–4 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct AclRow {
-    /// 0 = USER, 1 = GROUP, 2 = WORLD, 3 = ANONYMOUS.
+    /// The kind of subject: 0 = USER, 1 = GROUP, 2 = WORLD, 3 = ANONYMOUS.
     #[prost(uint32, tag = "1")]
     pub kind: u32,
-    /// The user's or group's.
+    /// The name of the user or group.
     #[prost(string, tag = "2")]
     pub name: String,
-    /// Bit 0 READ, then WRITE, CREATE, LIST, DELETE, READ_ACL, WRITE_ACL.
+    /// The permissions as a bit set. From bit 0: READ, WRITE, CREATE, LIST, DELETE, READ_ACL, WRITE_ACL.
     #[prost(uint32, tag = "3")]
     pub rights: u32,
-    /// For what is made in it later.
+    /// Whether the entry has DEFAULT scope: new children inherit it, and it grants nothing on the resource itself.
     #[prost(bool, tag = "4")]
     pub default: bool,
 }
 
-/// Tags 1–2 in use.
+/// The ACL of a key prefix. Tags 1–2 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PrefixRow {
-    /// Who made it.
+    /// The user that created the prefix ACL.
     #[prost(string, tag = "1")]
     pub owner: String,
-    /// Who else may do what.
+    /// The permissions of users other than the owner.
     #[prost(message, repeated, tag = "2")]
     pub acl: Vec<AclRow>,
 }
 
 impl AclRow {
-    /// Whether it gives this right on the object that has it.
+    /// Returns whether this entry grants `right` to a user with these groups.
     pub fn gives(&self, user: &str, groups: &[String], right: Right) -> bool {
         let is_meant = match self.kind {
             0 => self.name == user,
@@ -77,12 +80,12 @@ impl From<&AclRow> for Entry {
     }
 }
 
-/// The key of a prefix.
+/// Returns the row key of a prefix ACL.
 pub fn key(bucket: BucketId, prefix: &[u8]) -> Bytes {
     key::key(bucket, prefix)
 }
 
-/// The row of a prefix.
+/// Reads the row of a prefix ACL.
 pub fn get(view: &dyn Read, bucket: BucketId, prefix: &[u8]) -> Result<Option<PrefixRow>> {
     super::get(view, TABLE, &key(bucket, prefix))
 }

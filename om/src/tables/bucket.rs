@@ -1,7 +1,11 @@
-//! `bucket`: volume ‖ 0 ‖ bucket → record; `bucket_name`: bucket id → volume ‖ 0 ‖ bucket.
+//! The bucket tables.
 //!
-//! Names hold no byte 0, so the order is by volume, then by bucket. A bucket's id is the leading part of every row below it and is
-//! never reused: rows that wait to be reclaimed cannot be taken for those of a later bucket of the same name.
+//! - `bucket`: volume name ‖ 0 ‖ bucket name → [`BucketRow`].
+//! - `bucket_name`: bucket id → volume name ‖ 0 ‖ bucket name.
+//!
+//! Names contain no 0 byte, so rows are ordered by volume and then by bucket. The keys of all rows that belong to a
+//! bucket start with its id. Ids are never reused, so rows that are waiting to be reclaimed cannot be mistaken for rows
+//! of a later bucket with the same name.
 
 use bytes::Bytes;
 use ozone_common::id::BucketId;
@@ -10,23 +14,23 @@ use ozone_kvstore::{Read, Result, Table};
 use super::acl::AclRow;
 use super::key::Pair;
 
-/// The table.
+/// The table of buckets.
 pub const TABLE: Table = Table("bucket");
-/// From id to name.
+/// The index from a bucket's id to its row key.
 pub const NAMES: Table = Table("bucket_name");
 
-/// How keys are kept.
+/// How a bucket organizes its keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Layout {
-    /// By whole names, which are any bytes.
+    /// A flat namespace, in which a key name is an arbitrary byte string.
     #[default]
     ObjectStore,
-    /// By directory: names are paths.
+    /// A directory tree, in which a key name is a path.
     FileSystemOptimized,
 }
 
 impl Layout {
-    /// Ozone's name for it.
+    /// Returns the layout's name in Apache Ozone.
     pub const fn name(self) -> &'static str {
         match self {
             Self::ObjectStore => "OBJECT_STORE",
@@ -35,110 +39,110 @@ impl Layout {
     }
 }
 
-/// Whether what keys were before stays.
+/// A bucket's S3 versioning state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Versioning {
-    /// No, and it never did.
+    /// Versioning has never been enabled.
     #[default]
     Off,
-    /// Every version does.
+    /// Every version is retained.
     Enabled,
-    /// Those that there are do, but for the one whose id is `null`.
+    /// Existing versions are retained, but each write replaces the version with the id `null`.
     Suspended,
 }
 
-/// Where a link leads. Tags 1–2 in use.
+/// The target of a bucket link. Tags 1–2 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LinkRow {
-    /// To this volume's
+    /// The target's volume.
     #[prost(string, tag = "1")]
     pub volume: String,
-    /// bucket.
+    /// The target bucket.
     #[prost(string, tag = "2")]
     pub bucket: String,
 }
 
-/// How long new keys of a bucket with object lock are retained. Tags 1–3 in use.
+/// The default retention for new keys in a bucket with object lock. Tags 1–3 in use.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct BucketLockRow {
-    /// 0 = they are not, 1 = GOVERNANCE, 2 = COMPLIANCE.
+    /// The retention mode: 0 = no default retention, 1 = GOVERNANCE, 2 = COMPLIANCE.
     #[prost(uint32, tag = "1")]
     pub mode: u32,
-    /// So many days,
+    /// The retention period in days, or 0 if `years` is set.
     #[prost(uint32, tag = "2")]
     pub days: u32,
-    /// or years.
+    /// The retention period in years, or 0 if `days` is set.
     #[prost(uint32, tag = "3")]
     pub years: u32,
 }
 
-/// Tags 1–20 in use.
+/// A bucket or bucket link. Tags 1–20 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BucketRow {
-    /// [`BucketId`]: 16 bits of shard, 48 bits of the command's number that made it.
+    /// The [`BucketId`]: 16 bits of namespace shard, then 48 bits of the creating command's sequence number.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// User.
+    /// The user that owns the bucket.
     #[prost(string, tag = "2")]
     pub owner: String,
-    /// UTC.
+    /// Creation time, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "3")]
     pub created_ms: u64,
-    /// UTC, minus `created_ms`.
+    /// Modification time, in milliseconds after `created_ms`.
     #[prost(uint64, tag = "4")]
     pub modified_after_ms: u64,
-    /// `Replication`'s number; 0 = THREE.
+    /// The number of the bucket's `Replication`; 0 = THREE.
     #[prost(uint32, tag = "5")]
     pub replication: u32,
-    /// 0 = disk, else the wire's number.
+    /// The durability: 0 = disk, otherwise its number on the wire.
     #[prost(uint32, tag = "6")]
     pub durability: u32,
-    /// The wire's number of the inline policy.
+    /// The inline policy, as numbered on the wire: 0 = auto, 1 = always, 2 = never.
     #[prost(uint32, tag = "7")]
     pub inline: u32,
-    /// 1 = FILE_SYSTEM_OPTIMIZED.
+    /// The bucket layout: 0 = OBJECT_STORE, 1 = FILE_SYSTEM_OPTIMIZED.
     #[prost(uint32, tag = "8")]
     pub layout: u32,
-    /// Most bytes after replication; 0 = no quota.
+    /// Maximum number of bytes after replication; 0 = no quota.
     #[prost(uint64, tag = "9")]
     pub quota_bytes: u64,
-    /// Most keys and directories; 0 = no quota.
+    /// Maximum number of keys and directories; 0 = no quota.
     #[prost(uint64, tag = "10")]
     pub quota_names: u64,
-    /// Moment of the latest snapshot; 0 = there is none.
+    /// Sequence number of the latest snapshot; 0 = no snapshots.
     #[prost(uint64, tag = "11")]
     pub last_snapshot: u64,
-    /// 1 = enabled, 2 = suspended.
+    /// The versioning state: 0 = off, 1 = enabled, 2 = suspended.
     #[prost(uint32, tag = "12")]
     pub versioning: u32,
-    /// Who but the owner may do what.
+    /// The native ACL, without the owner's implicit entry.
     #[prost(message, repeated, tag = "13")]
     pub acl: Vec<AclRow>,
-    /// How many prefixes of its keys have a list.
+    /// Number of prefix ACLs in the bucket.
     #[prost(uint64, tag = "14")]
     pub prefixes: u64,
-    /// Sorted by name.
+    /// The bucket's tags, sorted by name.
     #[prost(message, repeated, tag = "15")]
     pub tags: Vec<Pair>,
-    /// It is a link.
+    /// The target, if this bucket is a link.
     #[prost(message, optional, tag = "16")]
     pub link: Option<LinkRow>,
-    /// Number of the last command that changed, moved or removed a directory that was there.
+    /// Sequence number of the last command that changed, moved or deleted an existing directory.
     #[prost(uint64, tag = "17")]
     pub directories_changed: u64,
-    /// Number of the last command that changed a setting of it; 0 = it never had any.
+    /// Sequence number of the last command that changed a bucket setting; 0 = the bucket never had one.
     #[prost(uint64, tag = "18")]
     pub settings: u64,
-    /// It has object lock.
+    /// The object lock configuration, if object lock is enabled.
     #[prost(message, optional, tag = "19")]
     pub lock: Option<BucketLockRow>,
-    /// Somebody is told what happens to its keys.
+    /// Whether event notifications are configured for the bucket.
     #[prost(bool, tag = "20")]
     pub notifies: bool,
 }
 
 impl BucketRow {
-    /// How its keys are kept.
+    /// Returns the bucket's layout.
     pub const fn layout(&self) -> Layout {
         match self.layout {
             0 => Layout::ObjectStore,
@@ -146,7 +150,7 @@ impl BucketRow {
         }
     }
 
-    /// What becomes of what its keys were before.
+    /// Returns the bucket's versioning state.
     pub const fn versioning(&self) -> Versioning {
         match self.versioning {
             0 => Versioning::Off,
@@ -156,7 +160,7 @@ impl BucketRow {
     }
 }
 
-/// The key of a bucket.
+/// Returns the row key of a bucket.
 pub fn key(volume: &str, bucket: &str) -> Bytes {
     let mut key = Vec::with_capacity(volume.len() + 1 + bucket.len());
     key.extend_from_slice(volume.as_bytes());
@@ -165,30 +169,30 @@ pub fn key(volume: &str, bucket: &str) -> Bytes {
     key.into()
 }
 
-/// What all buckets of a volume begin with.
+/// Returns the row key prefix of all buckets in a volume.
 pub fn prefix(volume: &str) -> Bytes {
     key(volume, "")
 }
 
-/// Volume and bucket of a key.
+/// Splits a row key into its volume and bucket names.
 pub fn split(key: &[u8]) -> Result<(&str, &str)> {
     std::str::from_utf8(key)
         .ok()
         .and_then(|key| key.split_once('\0'))
-        .ok_or_else(|| super::corrupt(TABLE, "a key without volume and bucket"))
+        .ok_or_else(|| super::corrupt(TABLE, "row key is not a volume name and a bucket name"))
 }
 
-/// The key of a bucket's name.
+/// Returns a bucket's row key in [`NAMES`].
 pub fn name_key(id: BucketId) -> [u8; 8] {
     id.get().to_be_bytes()
 }
 
-/// The row of a bucket.
+/// Reads a bucket's row by name.
 pub fn get(view: &dyn Read, volume: &str, bucket: &str) -> Result<Option<BucketRow>> {
     super::get(view, TABLE, &key(volume, bucket))
 }
 
-/// The row of a bucket by its id.
+/// Reads a bucket's row by id.
 pub fn by_id(view: &dyn Read, id: BucketId) -> Result<Option<BucketRow>> {
     match view.get(NAMES, &name_key(id))? {
         Some(name) => super::get(view, TABLE, &name),

@@ -1,21 +1,24 @@
-//! `token`: a delegation token's identifier → its password and expiry. `token_expiry`: expiry ‖ identifier → nothing.
+//! The tables of delegation tokens.
+//!
+//! - `token`: token identifier → [`TokenRow`].
+//! - `token_expiry`: expiry time ‖ token identifier → empty.
 
 use bytes::Bytes;
 use ozone_kvstore::{Batch, Read, Result, Table};
 
-/// The table.
+/// The table of delegation tokens.
 pub const TABLE: Table = Table("token");
-/// The same tokens in the order in which they expire.
+/// The index of tokens by expiry time.
 pub const EXPIRIES: Table = Table("token_expiry");
 
-/// Tags 1–2 in use. The password is needed in the clear: DIGEST-MD5 is computed from it.
+/// A delegation token. The password is stored in plaintext because DIGEST-MD5 needs it. Tags 1–2 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TokenRow {
-    /// Random.
+    /// The token's random password.
     #[prost(bytes = "bytes", tag = "1")]
     pub password: Bytes,
-    /// UTC.
+    /// Expiry time, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "2")]
     pub expires_ms: u64,
 }
@@ -26,23 +29,23 @@ impl std::fmt::Debug for TokenRow {
     }
 }
 
-/// The key in [`EXPIRIES`].
+/// Returns a token's row key in [`EXPIRIES`].
 pub fn expiry_key(identifier: &[u8], expires_ms: u64) -> Vec<u8> {
     [&expires_ms.to_be_bytes()[..], identifier].concat()
 }
 
-/// The row of a token.
+/// Reads a token's row.
 pub fn get(view: &dyn Read, identifier: &[u8]) -> Result<Option<TokenRow>> {
     super::get(view, TABLE, identifier)
 }
 
-/// Puts a token into both tables.
+/// Adds a token to both tables.
 pub fn put(batch: &mut Batch, identifier: &[u8], row: &TokenRow) {
     batch.put(TABLE, identifier.to_vec(), super::encode(row));
     batch.put(EXPIRIES, expiry_key(identifier, row.expires_ms), Bytes::new());
 }
 
-/// Takes it out of both.
+/// Deletes a token from both tables.
 pub fn delete(batch: &mut Batch, identifier: &[u8], expires_ms: u64) {
     batch.delete(TABLE, identifier.to_vec());
     batch.delete(EXPIRIES, expiry_key(identifier, expires_ms));

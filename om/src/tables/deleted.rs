@@ -1,12 +1,15 @@
-//! Queues of what is to be freed.
+//! Queues of blocks, uploads and directories that are waiting to be freed.
 //!
-//! - `deleted`: sequence → block ranges. Handed to the SCM in order and removed with one range delete once it has them.
-//! - `deleted_parts`: sequence ‖ number → an upload whose part rows (and their blocks) are to be freed: one row however many parts
-//!   there are. A background command moves the parts' blocks to `deleted`, a bounded number at a time.
-//! - `deleted_directory`: sequence ‖ number → a directory that nothing leads to any more. A background command frees what is in it likewise.
+//! - `deleted`: sequence number → block ranges. The OM sends the rows to the SCM in order, and removes them with one
+//!   range delete once the SCM has accepted them.
+//! - `deleted_parts`: sequence number ‖ index → an upload whose parts must be freed. One row covers all of the upload's
+//!   parts. A background command moves their blocks to `deleted` in bounded batches.
+//! - `deleted_directory`: sequence number ‖ index → a directory that is no longer reachable. A background command frees
+//!   its contents in the same way.
 //!
-//! All grow at the end only (sequences grow), so what is taken from the front never comes back. Rows of other tables are freed one by one from where the step
-//! before ended, not by range: every range costs each later read of its table.
+//! Sequence numbers increase, so rows are only appended, and a key removed from the front is never written again. Rows
+//! of other tables are deleted one by one, resuming from a cursor, because every range tombstone slows down later reads
+//! of its table.
 
 use ozone_common::id::BlockId;
 use ozone_kvstore::{Result, Table};
@@ -19,13 +22,14 @@ pub const PARTS: Table = Table("deleted_parts");
 /// The queue of directories.
 pub const DIRECTORIES: Table = Table("deleted_directory");
 
-/// Tags 1–2 in use.
+/// The blocks that one command freed. Tags 1–2 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeletedRow {
-    /// UTC; readers may still hold tokens until then.
+    /// Earliest time to delete the blocks, in milliseconds since the Unix epoch. Readers may hold valid tokens until
+    /// then.
     #[prost(uint64, tag = "1")]
     pub not_before_ms: u64,
-    /// The blocks.
+    /// The blocks to delete.
     #[prost(message, repeated, tag = "2")]
     pub ranges: Vec<BlockSpan>,
 }
@@ -36,73 +40,73 @@ pub struct BlockSpan {
     /// The first block's id.
     #[prost(uint64, tag = "1")]
     pub first: u64,
-    /// How many, minus 1.
+    /// Number of blocks after the first.
     #[prost(uint32, tag = "2")]
     pub more: u32,
 }
 
 impl BlockSpan {
-    /// One block.
+    /// Returns the span of a single block.
     pub const fn one(block: BlockId) -> Self {
         Self { first: block.get(), more: 0 }
     }
-    /// How many blocks.
+    /// Returns the number of blocks.
     pub const fn count(&self) -> u64 {
         self.more as u64 + 1
     }
 }
 
-/// Tags 1–4 in use.
+/// An upload whose parts are waiting to be freed. Tags 1–4 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeletedPartsRow {
-    /// UTC; as in [`DeletedRow`].
+    /// Earliest time to delete the blocks, as in [`DeletedRow`].
     #[prost(uint64, tag = "1")]
     pub not_before_ms: u64,
-    /// Bucket id.
+    /// The bucket's id.
     #[prost(uint64, tag = "2")]
     pub bucket: u64,
-    /// Upload id, 16 bytes.
+    /// The upload's id, 16 bytes.
     #[prost(bytes = "bytes", tag = "3")]
     pub upload: bytes::Bytes,
-    /// The key of the last row freed; what is up to it is gone.
+    /// Key of the last part row that was freed. The next step resumes after it.
     #[prost(bytes = "bytes", tag = "4")]
     pub done: bytes::Bytes,
 }
 
-/// Tags 1–5 in use.
+/// A deleted directory whose contents are waiting to be freed. Tags 1–5 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct DeletedDirectoryRow {
-    /// UTC; as in [`DeletedRow`].
+    /// Earliest time to delete the blocks, as in [`DeletedRow`].
     #[prost(uint64, tag = "1")]
     pub not_before_ms: u64,
-    /// Bucket id.
+    /// The bucket's id.
     #[prost(uint64, tag = "2")]
     pub bucket: u64,
-    /// Directory id.
+    /// The directory's id.
     #[prost(uint64, tag = "3")]
     pub directory: u64,
-    /// Number of the command after which nothing led to it.
+    /// Sequence number of the command that made the directory unreachable.
     #[prost(uint64, tag = "4")]
     pub removed: u64,
-    /// The key of the last row freed; what is up to it is gone.
+    /// Key of the last row that was freed. The next step resumes after it.
     #[prost(bytes = "bytes", tag = "5")]
     pub done: bytes::Bytes,
 }
 
-/// The key of a row of blocks.
+/// Returns the row key in [`TABLE`] for the blocks that the command `sequence` freed.
 pub fn key(sequence: u64) -> [u8; 8] {
     sequence.to_be_bytes()
 }
 
-/// The sequence of a row of blocks.
+/// Returns the sequence number in a row key of [`TABLE`].
 pub fn split(key: &[u8]) -> Result<u64> {
     match super::split_u64(TABLE, key)? {
         (sequence, []) => Ok(sequence),
-        _ => Err(super::corrupt(TABLE, "a key of more than 8 bytes")),
+        _ => Err(super::corrupt(TABLE, "row key is longer than 8 bytes")),
     }
 }
 
-/// The key of an upload to free; one command may put several.
+/// Returns a row key in [`PARTS`] or [`DIRECTORIES`]. `index` distinguishes the rows that one command adds.
 pub fn parts_key(sequence: u64, number: u16) -> [u8; 10] {
     let mut key = [0; 10];
     key[..8].copy_from_slice(&sequence.to_be_bytes());
@@ -110,14 +114,14 @@ pub fn parts_key(sequence: u64, number: u16) -> [u8; 10] {
     key
 }
 
-/// Sequence and number of an upload to free.
+/// Splits a row key of [`PARTS`] into its sequence number and index.
 pub fn split_parts(key: &[u8]) -> Result<(u64, u16)> {
     let (sequence, rest) = super::split_u64(PARTS, key)?;
-    let number = rest.try_into().map_err(|_| super::corrupt(PARTS, "a key that is not of 10 bytes"))?;
+    let number = rest.try_into().map_err(|_| super::corrupt(PARTS, "row key is not 10 bytes long"))?;
     Ok((sequence, u16::from_be_bytes(number)))
 }
 
-/// Sorts spans and joins those that touch.
+/// Sorts spans, and merges adjacent or overlapping spans of the same container.
 pub fn merge(spans: &mut Vec<BlockSpan>) {
     spans.sort_unstable_by_key(|span| span.first);
     let mut merged: Vec<BlockSpan> = Vec::with_capacity(spans.len());

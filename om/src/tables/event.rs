@@ -1,35 +1,37 @@
-//! `event`: bucket id ‖ command ‖ number → what happened to a key, until those who asked for it were told (queue).
+//! The queue of S3 event notifications that are waiting to be delivered.
+//!
+//! `event`: bucket id ‖ sequence number ‖ index → [`EventRow`].
 
 use bytes::Bytes;
 use ozone_common::id::BucketId;
 use ozone_kvstore::{Result, Table};
 
-/// The table.
+/// The table of pending events.
 pub const TABLE: Table = Table("event");
 
-/// What happened. The numbers are stored.
+/// The type of an S3 event. The discriminants are stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum What {
     /// A key was written.
     Put = 1,
-    /// A key was made of parts.
+    /// A multipart upload was completed.
     Complete = 2,
-    /// A key or version was deleted for good.
+    /// A key or version was permanently deleted.
     Delete = 3,
-    /// A delete marker hides a key.
+    /// A delete marker was created.
     Marker = 4,
-    /// A key or version expired.
+    /// A lifecycle rule permanently deleted a key or version.
     Expire = 5,
-    /// A key expired, and a delete marker hides it.
+    /// A lifecycle rule expired a key by creating a delete marker.
     ExpireToMarker = 6,
-    /// A key was copied from another.
+    /// A key was copied from another key.
     Copy = 7,
-    /// A key was made of a browser's form.
+    /// A key was uploaded with a browser POST form.
     Post = 8,
 }
 
 impl What {
-    /// S3's name of it (S3 User Guide, "Event notification types and destinations").
+    /// Returns the event's name in S3 (S3 User Guide, "Event notification types and destinations").
     pub const fn name(self) -> &'static str {
         match self {
             Self::Put => "ObjectCreated:Put",
@@ -43,17 +45,18 @@ impl What {
         }
     }
 
-    /// The event of a number; `None` where a later build stored it.
+    /// Returns the event type with a stored number, or `None` if a later build stored a type that this build does not
+    /// know.
     pub fn from_number(number: u32) -> Option<Self> {
         Self::ALL.into_iter().find(|what| *what as u32 == number)
     }
 
-    /// Whether a key was made.
+    /// Returns whether the event is the creation of an object.
     pub const fn is_made(self) -> bool {
         matches!(self, Self::Put | Self::Complete | Self::Copy | Self::Post)
     }
 
-    /// All of them.
+    /// All event types.
     pub const ALL: [Self; 8] = [
         Self::Put,
         Self::Complete,
@@ -66,41 +69,41 @@ impl What {
     ];
 }
 
-/// Tags 1–8 in use.
+/// An event that is waiting to be delivered. Tags 1–8 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct EventRow {
-    /// [`What`].
+    /// The number of the [`EventType`].
     #[prost(uint32, tag = "1")]
     pub what: u32,
-    /// Whose.
+    /// The name of the affected key.
     #[prost(bytes = "bytes", tag = "2")]
     pub key: Bytes,
-    /// Its version id; empty where the bucket never kept versions.
+    /// The key's version id, or empty if the bucket never had versioning.
     #[prost(string, tag = "3")]
     pub version: String,
-    /// UTC.
+    /// Time of the event, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "4")]
     pub time_ms: u64,
-    /// Bytes of what was made.
+    /// Length of the created object, in bytes.
     #[prost(uint64, tag = "5")]
     pub length: u64,
-    /// Of its etag,
+    /// The MD5 in the created object's ETag.
     #[prost(bytes = "bytes", tag = "6")]
     pub etag_md5: Bytes,
-    /// and N of the suffix.
+    /// The part count in the ETag's suffix `-N`; 0 = no suffix.
     #[prost(uint32, tag = "7")]
     pub etag_parts: u32,
-    /// By whom.
+    /// The user that caused the event.
     #[prost(string, tag = "8")]
     pub user: String,
 }
 
-/// The key.
+/// Returns the row key of an event. `index` distinguishes the events of one command.
 pub fn key(bucket: BucketId, command: u64, number: u16) -> Vec<u8> {
     [&bucket.get().to_be_bytes()[..], &command.to_be_bytes(), &number.to_be_bytes()].concat()
 }
 
-/// Bucket and command of a key.
+/// Returns the bucket and the sequence number in a row key.
 pub fn split(key: &[u8]) -> Result<(BucketId, u64)> {
     let (bucket, rest) = super::split_u64(TABLE, key)?;
     Ok((BucketId(bucket), super::split_u64(TABLE, rest)?.0))

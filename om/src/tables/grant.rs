@@ -1,76 +1,80 @@
-//! `grant`: grant id → whose, until when, which blocks; `grant_used`: grant id ‖ number of 64 → which of those are committed.
+//! The tables of block grants.
 //!
-//! The ids of a grant are counted through its ranges in order, from 0; id `i` is bit `i % 64` of word `i / 64`. The bits are rows of
-//! their own, so that a commit rewrites eight bytes, not the grant.
+//! - `grant`: grant id → [`GrantRow`].
+//! - `grant_used`: grant id ‖ word index → a 64-bit word of the bitmap of committed blocks.
+//!
+//! A grant's blocks are numbered from 0 across its ranges, in order. Block `i` is bit `i % 64` of word `i / 64`. Each
+//! word is a separate row, so that a commit rewrites eight bytes instead of the whole grant.
 
 use ozone_common::id::{BlockId, ContainerId, GrantId};
 use ozone_kvstore::{Batch, Read, Result, Table};
 
-/// The table.
+/// The table of grants.
 pub const TABLE: Table = Table("grant");
-/// Which ids are committed.
+/// The table of bitmaps of committed blocks.
 pub const USED: Table = Table("grant_used");
-/// Most ids of a grant.
+/// Maximum number of blocks in a grant.
 pub const BLOCKS_MAX: u32 = 1024;
 
-/// Tags 1–5 in use.
+/// A live grant. Tags 1–5 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GrantRow {
-    /// The writer, 16 bytes: one incarnation of a process.
+    /// The writer's 16-byte client id, which changes when its process restarts.
     #[prost(bytes = "bytes", tag = "1")]
     pub holder: bytes::Bytes,
-    /// UTC; ended by a logged command at or after this time, never by a clock.
+    /// Expiry time, in milliseconds since the Unix epoch. The grant remains valid until a logged command ends it.
     #[prost(uint64, tag = "2")]
     pub expires_ms: u64,
-    /// Bytes per block.
+    /// Maximum length of each block, in bytes.
     #[prost(uint64, tag = "3")]
     pub max_block_length: u64,
-    /// `Replication`'s number.
+    /// The number of the blocks' `Replication`.
     #[prost(uint32, tag = "4")]
     pub replication: u32,
-    /// Blocks; at most one range per container.
+    /// The granted blocks, with at most one range per container.
     #[prost(message, repeated, tag = "5")]
     pub ranges: Vec<GrantRange>,
 }
 
-/// Blocks of one container. Tags 1–5 in use.
+/// Consecutive granted blocks of one container. Tags 1–5 in use.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct GrantRange {
-    /// Container id.
+    /// The container's id.
     #[prost(uint64, tag = "1")]
     pub container: u64,
-    /// The first block's local number.
+    /// The local id of the first block.
     #[prost(uint32, tag = "2")]
     pub first_local: u32,
-    /// How many.
+    /// Number of blocks.
     #[prost(uint32, tag = "3")]
     pub count: u32,
-    /// The container's epoch when the grant was made.
+    /// The container's epoch when the grant was created.
     #[prost(uint32, tag = "4")]
     pub epoch: u32,
-    /// How much higher it is now, by failed writes that this writer reported.
+    /// How much the epoch has increased since then, because of failed writes that this writer reported.
     #[prost(uint32, tag = "5")]
     pub epoch_raised: u32,
 }
 
 impl GrantRange {
-    /// The container's epoch as last recorded.
+    /// Returns the container's latest recorded epoch.
     pub const fn epoch_now(&self) -> u32 {
         self.epoch.saturating_add(self.epoch_raised)
     }
-    /// The container.
+    /// Returns the validated container id.
     pub fn container_id(&self) -> Result<ContainerId> {
-        ContainerId::new(self.container).ok_or_else(|| super::corrupt(TABLE, "a container id of more than 39 bits"))
+        ContainerId::new(self.container)
+            .ok_or_else(|| super::corrupt(TABLE, "container id is outside the valid 39-bit range"))
     }
 }
 
 impl GrantRow {
-    /// How many ids it has.
+    /// Returns the number of blocks in the grant.
     pub fn count(&self) -> u32 {
         self.ranges.iter().fold(0, |sum, range| sum.saturating_add(range.count))
     }
 
-    /// The number of a block inside the grant, and its range.
+    /// Returns a block's index in the grant and the range that contains it.
     pub fn find(&self, block: BlockId) -> Option<(u32, &GrantRange)> {
         let mut base = 0;
         for range in &self.ranges {
@@ -86,20 +90,20 @@ impl GrantRow {
     }
 }
 
-/// The key of a grant.
+/// Returns the row key of a grant.
 pub fn key(grant: GrantId) -> [u8; 8] {
     grant.get().to_be_bytes()
 }
 
-/// The grant of a key.
+/// Returns the grant id in a row key.
 pub fn split(key: &[u8]) -> Result<GrantId> {
     match super::split_u64(TABLE, key)? {
         (grant, []) => Ok(GrantId(grant)),
-        _ => Err(super::corrupt(TABLE, "a key of more than 8 bytes")),
+        _ => Err(super::corrupt(TABLE, "row key is longer than 8 bytes")),
     }
 }
 
-/// The key of the bits of ids `64 * word ..`.
+/// Returns the row key of the bitmap word that starts at block index `64 * word`.
 pub fn used_key(grant: GrantId, word: u8) -> [u8; 9] {
     let mut key = [0; 9];
     key[..8].copy_from_slice(&grant.get().to_be_bytes());
@@ -107,20 +111,20 @@ pub fn used_key(grant: GrantId, word: u8) -> [u8; 9] {
     key
 }
 
-/// Grant and word of a key.
+/// Splits a row key of [`USED`] into its grant id and word index.
 pub fn split_used(key: &[u8]) -> Result<(GrantId, u8)> {
     match super::split_u64(USED, key)? {
         (grant, [word]) => Ok((GrantId(grant), *word)),
-        _ => Err(super::corrupt(USED, "a key that is not of 9 bytes")),
+        _ => Err(super::corrupt(USED, "row key is not 9 bytes long")),
     }
 }
 
-/// The row of a grant.
+/// Reads a grant's row.
 pub fn get(view: &dyn Read, grant: GrantId) -> Result<Option<GrantRow>> {
     super::get(view, TABLE, &key(grant))
 }
 
-/// The bits of a word; 0 where there is no row.
+/// Reads one word of a grant's bitmap. A missing row reads as 0.
 pub fn get_used(view: &dyn Read, grant: GrantId, word: u8) -> Result<u64> {
     match view.get(USED, &used_key(grant, word))? {
         None => Ok(0),
@@ -128,16 +132,16 @@ pub fn get_used(view: &dyn Read, grant: GrantId, word: u8) -> Result<u64> {
             .as_ref()
             .try_into()
             .map(u64::from_be_bytes)
-            .map_err(|_| super::corrupt(USED, format_args!("a value of {} bytes", value.len()))),
+            .map_err(|_| super::corrupt(USED, format_args!("value is {} bytes long instead of 8", value.len()))),
     }
 }
 
-/// Sets the bits of a word.
+/// Stores one word of a grant's bitmap.
 pub fn put_used(batch: &mut Batch, grant: GrantId, word: u8, bits: u64) {
     batch.put(USED, used_key(grant, word).to_vec(), bits.to_be_bytes().to_vec());
 }
 
-/// Removes a grant and its bits.
+/// Deletes a grant and its bitmap.
 pub fn remove(batch: &mut Batch, grant: GrantId, row: &GrantRow) {
     batch.delete(TABLE, key(grant).to_vec());
     for word in 0..row.count().div_ceil(64) {
@@ -145,7 +149,7 @@ pub fn remove(batch: &mut Batch, grant: GrantId, row: &GrantRow) {
     }
 }
 
-const _: () = assert!(BLOCKS_MAX.div_ceil(64) <= 256, "a word's number has one byte");
+const _: () = assert!(BLOCKS_MAX.div_ceil(64) <= 256, "a word index must fit in one byte");
 
 #[cfg(test)]
 mod tests {

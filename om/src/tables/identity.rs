@@ -1,16 +1,20 @@
-//! `identity`: kind ‖ name → what a user or group has for S3. `policy`: name → a policy that they can be given.
+//! The tables of S3 users, groups and identity policies.
 //!
-//! A user stands here only for policies, groups, further access keys or a tenant; whoever has none of these has the rights of an account.
+//! - `identity`: kind ‖ name → [`IdentityRow`].
+//! - `policy`: name → [`PolicyRow`].
+//!
+//! A user has a row only if the user has policies, groups, additional access keys or a tenant. A user without a row has
+//! the permissions of an AWS account.
 
 use bytes::Bytes;
 use ozone_kvstore::{Read, Result, Table};
 
-/// Users and groups.
+/// The table of users and groups.
 pub const TABLE: Table = Table("identity");
-/// Policies.
+/// The table of identity policies.
 pub const POLICIES: Table = Table("policy");
 
-/// What a row of `identity` is about.
+/// The kind of an identity.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     /// A user.
@@ -19,42 +23,43 @@ pub enum Kind {
     Group,
 }
 
-/// Tags 1–4 in use.
+/// A user or group. Tags 1–4 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct IdentityRow {
-    /// Names in `policy`.
+    /// The names of the attached policies.
     #[prost(string, repeated, tag = "1")]
     pub policies: Vec<String>,
-    /// Of a user the groups, of a group the users.
+    /// The groups of a user, or the users of a group.
     #[prost(string, repeated, tag = "2")]
     pub others: Vec<String>,
-    /// Of a user, besides the one that is their name.
+    /// A user's access keys, other than the one that equals the user name.
     #[prost(string, repeated, tag = "3")]
     pub access_keys: Vec<String>,
-    /// What a user is to the tenant that their name begins with: 0 nothing, 1 a user, 2 an admin, 3 one who makes admins.
+    /// The role of a user `TENANT$USER` in that tenant: 0 = none, 1 = user, 2 = admin, 3 = delegated admin, which can
+    /// appoint admins.
     #[prost(uint32, tag = "4")]
     pub role: u32,
 }
 
-/// Tags 1–4 in use.
+/// An identity policy. Tags 1–4 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct PolicyRow {
-    /// JSON.
+    /// The policy document, in JSON.
     #[prost(string, tag = "1")]
     pub document: String,
-    /// UTC.
+    /// Creation time, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "2")]
     pub created_ms: u64,
-    /// UTC.
+    /// Modification time, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "3")]
     pub modified_ms: u64,
-    /// Users and groups that have it.
+    /// Number of users and groups that the policy is attached to.
     #[prost(uint64, tag = "4")]
     pub attached: u64,
 }
 
 impl Kind {
-    /// What all keys of the kind begin with, and then a name.
+    /// Returns the row key of an identity of this kind.
     pub fn key(self, name: &str) -> Vec<u8> {
         let kind = match self {
             Self::User => b'u',
@@ -64,23 +69,23 @@ impl Kind {
     }
 }
 
-/// The name in a key of `identity`.
+/// Returns the name in a row key of `identity`.
 pub fn name(key: &[u8]) -> Result<String> {
     let name = key.get(1..).and_then(|name| std::str::from_utf8(name).ok());
-    name.map(str::to_owned).ok_or_else(|| super::corrupt(TABLE, "a key without a name"))
+    name.map(str::to_owned).ok_or_else(|| super::corrupt(TABLE, "row key has no valid name"))
 }
 
-/// What a user or group has; nothing where there is no row.
+/// Reads the row of a user or group. A missing row reads as an empty one.
 pub fn get(view: &dyn Read, kind: Kind, name: &str) -> Result<IdentityRow> {
     Ok(super::get(view, TABLE, &kind.key(name))?.unwrap_or_default())
 }
 
-/// A policy.
+/// Reads a policy's row.
 pub fn policy(view: &dyn Read, name: &str) -> Result<Option<PolicyRow>> {
     super::get(view, POLICIES, name.as_bytes())
 }
 
-/// The key of a policy: its name.
+/// Returns the row key of a policy, which is its name.
 pub fn policy_key(name: &str) -> Bytes {
     Bytes::copy_from_slice(name.as_bytes())
 }

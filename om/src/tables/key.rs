@@ -1,7 +1,9 @@
-//! `key`: bucket id ‖ key → the object: the truth about its bytes.
+//! The table of keys and directories. A key's row is the authoritative record of its length, blocks and checksums.
 //!
-//! The order is that of listings. A row of a small file is some 50 bytes: defaults are left out (a single block is as long as the key, the
-//! key is as its bucket says unless it says otherwise, common content types are numbers).
+//! `key`: bucket id ‖ key name → [`KeyRow`].
+//!
+//! Rows are in listing order. The row of a small file takes about 50 bytes, because defaults are omitted: a single
+//! block has the key's length, the owner defaults to the bucket's, and common content types are stored as numbers.
 
 use std::collections::HashMap;
 
@@ -15,115 +17,117 @@ use ozone_proto::om::v1 as om;
 
 use super::acl::AclRow;
 
-/// The table.
+/// The table of keys and directories.
 pub const TABLE: Table = Table("key");
 
-/// Tags 1–28 in use.
+/// A key or directory. Tags 1–28 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyRow {
-    /// Number of the command that made it.
+    /// Sequence number of the command that created the key's data.
     #[prost(uint64, tag = "1")]
     pub generation: u64,
-    /// UTC.
+    /// Modification time, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "2")]
     pub modified_ms: u64,
-    /// Bytes, as stored ([`KeyRow::own_length`]).
+    /// Stored length in bytes, including encryption overhead. See [`KeyRow::object_length`].
     #[prost(uint64, tag = "3")]
     pub length: u64,
-    /// 16 bytes, or none for keys written without S3.
+    /// The 16-byte MD5 in the ETag. Empty for keys that were not written over S3.
     #[prost(bytes = "bytes", tag = "4")]
     pub etag_md5: Bytes,
-    /// N of the suffix "-N"; 0 = none.
+    /// The part count in the ETag's suffix `-N`; 0 = no suffix.
     #[prost(uint32, tag = "5")]
     pub etag_parts: u32,
-    /// Its bytes, in order; none where it is empty, inline, or made of parts.
+    /// The key's blocks, in order. Empty if the key has no data, or its data is inline or in parts.
     #[prost(message, repeated, tag = "6")]
     pub slices: Vec<Slice>,
-    /// A known content type ([`CONTENT_TYPES`], from 1); 0 = none of them.
+    /// The content type as a 1-based index into [`CONTENT_TYPES`]; 0 = absent, or stored in `meta`.
     #[prost(uint32, tag = "7")]
     pub content_type: u32,
-    /// What else belongs to it.
+    /// Headers, user metadata and other optional metadata.
     #[prost(message, optional, tag = "8")]
     pub meta: Option<MetaRow>,
-    /// As the client named it.
+    /// The object's S3 checksum, with the algorithm that the client chose.
     #[prost(message, optional, tag = "9")]
     pub checksum: Option<ChecksumRow>,
-    /// Where its bytes are in the table `value`: how many copies counted when it was written; 0 = they are not there.
+    /// For an inline value, the number of replicas that it was counted as when written; 0 = the data is not inline.
     #[prost(uint32, tag = "10")]
     pub inline_copies: u32,
-    /// The upload whose part rows hold its bytes, 16 bytes; none where it was written whole.
+    /// The 16-byte id of the upload whose part rows hold the data. Empty unless the key is a multipart object.
     #[prost(bytes = "bytes", tag = "11")]
     pub upload: Bytes,
-    /// User; none = the bucket's owner.
+    /// The user that owns the key. Empty means the bucket's owner.
     #[prost(string, tag = "12")]
     pub owner: String,
-    /// `Replication`'s number; 0 = THREE.
+    /// The number of the key's `Replication`; 0 = THREE.
     #[prost(uint32, tag = "13")]
     pub replication: u32,
-    /// Id of the directory that it is; 0 = a key with bytes.
+    /// The directory's id if this row is a directory; 0 = a regular key.
     #[prost(uint64, tag = "14")]
     pub directory: u64,
-    /// A directory that nobody asked for: it was needed for a key.
+    /// Whether the directory was created only as the parent of a key, and not explicitly.
     #[prost(bool, tag = "15")]
     pub implicit: bool,
-    /// Number of the command that gave it this name or what else belongs to it, where a snapshot shows it as it was before; 0 = its generation.
+    /// Sequence number of the command that renamed the key or changed its metadata while a snapshot showed the previous
+    /// row; 0 = same as `generation`.
     #[prost(uint64, tag = "16")]
     pub since: u64,
-    /// It was written while the bucket kept versions, so it has a version id of its own.
+    /// Whether the key was written while versioning was enabled. Otherwise its version id is `null`.
     #[prost(bool, tag = "17")]
     pub versioned: bool,
-    /// Generation of the version `null`, where an earlier one is that.
+    /// Generation of the key's `null` version, if that is a noncurrent version.
     #[prost(uint64, tag = "18")]
     pub null_version: u64,
-    /// Who but the owner may do what.
+    /// The native ACL, without the owner's implicit entry.
     #[prost(message, repeated, tag = "19")]
     pub acl: Vec<AclRow>,
-    /// What only filesystems know.
+    /// Filesystem attributes, which S3 does not use.
     #[prost(message, optional, tag = "20")]
     pub attributes: Option<AttributesRow>,
-    /// Of the writer that has it open; 0 = nobody.
+    /// The lease of the writer that has the file open; 0 = not open.
     #[prost(uint64, tag = "21")]
     pub lease: u64,
-    /// Number of the command that appended to it last; 0 = none did.
+    /// Sequence number of the last command that appended to the key; 0 = none.
     #[prost(uint64, tag = "22")]
     pub appended: u64,
-    /// How many of its first slices snapshots may show, and 1 more; 0 = it was not noted.
+    /// One more than the number of leading slices that may be visible in snapshots; 0 = not recorded.
     #[prost(uint32, tag = "23")]
     pub shown: u32,
-    /// The call that gave it this name, where that may be repeated in another session; else 0.
+    /// Id of the call that renamed the key to this name, if the call may be retried in another session; otherwise 0.
     #[prost(fixed64, tag = "24")]
     pub renamed_by: u64,
-    /// Of the writer that opened it last, also once it is closed; 0 = it was written whole.
+    /// The lease of the last writer that opened the file, retained after the close; 0 = the key was written in one
+    /// commit.
     #[prost(uint64, tag = "25")]
     pub last_lease: u64,
-    /// Names the concat that appended to it last; 0 = none did, or it was truncated since.
+    /// Id of the last concat that appended to the file; 0 = none, or the file was truncated since.
     #[prost(fixed64, tag = "26")]
     pub last_concat: u64,
     /// CRC32C of the inline value. Absent if the bytes are not inline, and in rows written before it was stored.
     #[prost(fixed32, optional, tag = "27")]
     pub inline_crc32c: Option<u32>,
-    /// No row between this one and that name is as old as a snapshot that predates this row. Empty = up to the end of
-    /// the bucket. See `core::snapshots::skip_pointer`.
+    /// A skip pointer: no row between this row and the given name is visible in a snapshot that predates this row.
+    /// Empty = the end of the bucket. See `core::snapshots::skip_pointer`.
     #[prost(bytes = "bytes", optional, tag = "28")]
     pub skip_to: Option<Bytes>,
 }
 
-/// Mode, group, time of access, extended attributes and size of blocks. Tags 1–5 in use.
+/// The filesystem attributes of a file or directory. Tags 1–5 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct AttributesRow {
-    /// Permission bits + 1; 0 = never set.
+    /// The permission bits plus 1; 0 = never set.
     #[prost(uint32, tag = "1")]
     pub mode: u32,
-    /// Group.
+    /// The owning group.
     #[prost(string, tag = "2")]
     pub group: String,
-    /// UTC.
+    /// Access time, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "3")]
     pub accessed_ms: u64,
-    /// Sorted by name.
+    /// Extended attributes, sorted by name.
     #[prost(message, repeated, tag = "4")]
     pub extended: Vec<ExtendedRow>,
-    /// That its writer asked for, bytes; 0 = none did.
+    /// The block size that the writer requested, in bytes; 0 = not specified.
     #[prost(uint64, tag = "5")]
     pub block_size: u64,
 }
@@ -131,16 +135,17 @@ pub struct AttributesRow {
 /// An extended attribute. Tags 1–2 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct ExtendedRow {
-    /// With its namespace: `user.colour`.
+    /// The name including its namespace, such as `user.color`.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// Any bytes.
+    /// The value, which can be any bytes.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: Bytes,
 }
 
 impl AttributesRow {
-    /// As the wire has them; `whole` = with the extended ones. Otherwise a POSIX ACL is only named: its entries are for those who may read the key.
+    /// Converts the attributes to their wire form. Extended attributes are included only if `full` is set. Otherwise a
+    /// POSIX ACL appears by name only, because its entries require read permission on the key.
     fn describe(&self, whole: bool) -> om::Attributes {
         let extended = self.extended.iter().filter(|row| whole || row.name == POSIX_ACL);
         let value = |row: &ExtendedRow| if whole { row.value.clone() } else { Bytes::new() };
@@ -154,121 +159,122 @@ impl AttributesRow {
     }
 }
 
-/// A stretch of a block that is a stretch of the key, and what is true of that block. Tags 1–6 in use.
+/// The byte range of one block that is part of a key, with the block's epoch and checksum. Tags 1–6 in use.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct Slice {
-    /// Block id.
+    /// The block's id.
     #[prost(uint64, tag = "1")]
     pub block: u64,
-    /// Under which it was sealed.
+    /// The epoch in which the block was finished or sealed.
     #[prost(uint32, tag = "2")]
     pub epoch: u32,
-    /// Sealed length, bytes; 0 = the length of the row, whose only slice this is.
+    /// The block's final length in bytes; 0 = the row's length, if this is the row's only slice.
     #[prost(uint64, tag = "3")]
     pub sealed: u64,
-    /// Of all bytes of the block.
+    /// CRC32C of the whole block.
     #[prost(fixed32, tag = "4")]
     pub crc32c: u32,
-    /// Where the visible bytes start in the block.
+    /// Offset in the block of the first byte that belongs to the key.
     #[prost(uint64, tag = "5")]
     pub offset: u64,
-    /// How many bytes at the block's end are not visible.
+    /// Number of bytes at the end of the block that do not belong to the key.
     #[prost(uint64, tag = "6")]
     pub hidden: u64,
 }
 
-/// Until when a version cannot be deleted. Tags 1–3 in use.
+/// The retention and legal hold of a version. Tags 1–3 in use.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct LockRow {
-    /// 0 = it is not retained, 1 = GOVERNANCE, 2 = COMPLIANCE.
+    /// The retention mode: 0 = none, 1 = GOVERNANCE, 2 = COMPLIANCE.
     #[prost(uint32, tag = "1")]
     pub mode: u32,
-    /// UTC.
+    /// End of the retention period, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "2")]
     pub until_ms: u64,
-    /// Legal hold: not before somebody ends that. `None` = never said.
+    /// Whether a legal hold prevents deletion until the hold is removed. `None` = never set.
     #[prost(bool, optional, tag = "3")]
     pub held: Option<bool>,
 }
 
-/// Headers, user metadata, tags, S3 ACL, lock, and how the bytes are encrypted. Tags 1–7 in use.
+/// The optional metadata of an object or upload. Tags 1–7 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MetaRow {
-    /// Sorted by name.
+    /// Standard HTTP headers, sorted by name.
     #[prost(message, repeated, tag = "1")]
     pub headers: Vec<Pair>,
-    /// Sorted by name.
+    /// User metadata, sorted by name.
     #[prost(message, repeated, tag = "2")]
     pub user: Vec<Pair>,
-    /// Sorted by name.
+    /// Tags, sorted by name.
     #[prost(message, repeated, tag = "3")]
     pub tags: Vec<Pair>,
-    /// None where they are stored as they are.
+    /// The encryption parameters, or `None` if the data is not encrypted.
     #[prost(message, optional, tag = "4")]
     pub encryption: Option<EncryptionRow>,
-    /// Who but the owner may do what over S3, as settings of buckets have it.
+    /// The S3 ACL, in the same format as a bucket's ACL setting.
     #[prost(message, optional, tag = "5")]
     pub s3_acl: Option<om::S3Acl>,
-    /// Of an upload: the object will be the bucket owner's.
+    /// For an upload, whether the bucket's owner will own the completed object.
     #[prost(bool, tag = "6")]
     pub is_bucket_owners: bool,
-    /// Object lock.
+    /// The object lock.
     #[prost(message, optional, tag = "7")]
     pub lock: Option<LockRow>,
 }
 
-/// Tags 1–6 in use, as on the wire.
+/// An object's server-side encryption parameters. Tags 1–6 in use, as on the wire.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct EncryptionRow {
-    /// Who has the key that the data key is under: 1 the cluster, 2 a KMS, 3 the client.
+    /// The holder of the key that wraps the data key: 1 = the cluster (SSE-S3), 2 = a KMS (SSE-KMS), 3 = the client
+    /// (SSE-C).
     #[prost(uint32, tag = "1")]
     pub kind: u32,
-    /// The KMS's name of it.
+    /// The name of the wrapping key in the KMS.
     #[prost(string, tag = "2")]
     pub key: String,
-    /// The data key.
+    /// The wrapped data key.
     #[prost(bytes = "bytes", tag = "3")]
     pub wrapped: Bytes,
-    /// The KMS's encryption context.
+    /// The KMS encryption context.
     #[prost(string, tag = "4")]
     pub context: String,
-    /// Of the bytes' own key; parts have their own.
+    /// The salt from which the data's encryption key is derived. Each part of a multipart object has its own salt.
     #[prost(bytes = "bytes", tag = "5")]
     pub salt: Bytes,
-    /// How many of the row's bytes are not the object's own.
+    /// Number of stored bytes that encryption added.
     #[prost(uint64, tag = "6")]
     pub overhead: u64,
 }
 
-/// Tags 1–2 in use.
+/// A header, user metadata entry or tag. Tags 1–2 in use.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, ::prost::Message)]
 pub struct Pair {
-    /// Name.
+    /// The entry's name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// Value.
+    /// The entry's value.
     #[prost(string, tag = "2")]
     pub value: String,
 }
 
-/// Tags 1–4 in use, as on the wire.
+/// An S3 checksum. Tags 1–4 in use, as on the wire.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct ChecksumRow {
-    /// 1 CRC32, 2 CRC32C, 3 CRC64NVME, 4 SHA1, 5 SHA256.
+    /// The algorithm: 1 = CRC32, 2 = CRC32C, 3 = CRC64NVME, 4 = SHA1, 5 = SHA256.
     #[prost(uint32, tag = "1")]
     pub algorithm: u32,
-    /// Its bytes.
+    /// The checksum's value.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: Bytes,
-    /// Of the parts' checksums.
+    /// Whether this is a checksum of the parts' checksums, rather than of the data.
     #[prost(bool, tag = "3")]
     pub composite: bool,
-    /// N of the suffix.
+    /// The part count in a composite checksum's suffix `-N`.
     #[prost(uint32, tag = "4")]
     pub parts: u32,
 }
 
-/// Content types that take two bytes. Append only: the position, from 1, is stored.
+/// Common content types, which are stored in two bytes. Only append to this list, because rows store the 1-based index.
 pub const CONTENT_TYPES: &[&str] = &[
     "application/octet-stream",
     "binary/octet-stream",
@@ -310,26 +316,27 @@ pub const CONTENT_TYPES: &[&str] = &[
 
 const CONTENT_TYPE: &str = "content-type";
 
-/// A map as rows have it.
+/// Converts a map to its stored form, which is sorted by name.
 pub fn pairs(map: HashMap<String, String>) -> Vec<Pair> {
     let mut pairs: Vec<Pair> = map.into_iter().map(|(name, value)| Pair { name, value }).collect();
     pairs.sort_unstable();
     pairs
 }
 
-/// A map as the wire has it.
+/// Converts stored pairs to a map.
 pub fn map(pairs: &[Pair]) -> HashMap<String, String> {
     pairs.iter().map(|pair| (pair.name.clone(), pair.value.clone())).collect()
 }
 
-/// Headers, user metadata and tags as rows have them; the content type is taken out where it is a known one.
+/// Converts object metadata to its stored form. Returns the content type's number in [`CONTENT_TYPES`], or 0, and the
+/// remaining metadata if there is any.
 pub fn pack_meta(meta: om::ObjectMeta) -> (u32, Option<MetaRow>) {
     let mut headers = pairs(meta.headers);
     let mut content_type = 0;
     if let Some(at) = headers.iter().position(|pair| pair.name == CONTENT_TYPE)
-        && let Some(known) = CONTENT_TYPES.iter().position(|known| *known == headers[at].value)
+        && let Some(type_index) = CONTENT_TYPES.iter().position(|common| *common == headers[at].value)
     {
-        content_type = known as u32 + 1;
+        content_type = type_index as u32 + 1;
         headers.remove(at);
     }
     let lock = meta.lock.map(|lock| LockRow { mode: lock.mode, until_ms: lock.until_ms, held: lock.held });
@@ -345,7 +352,7 @@ pub fn pack_meta(meta: om::ObjectMeta) -> (u32, Option<MetaRow>) {
     (content_type, (row != MetaRow::default()).then_some(row))
 }
 
-/// What [`pack_meta`] took; with headers alone as listings have it.
+/// Reverses [`pack_meta`]. Unless `full` is set, returns only the headers, as needed for listings.
 pub fn unpack_meta(content_type: u32, meta: Option<&MetaRow>, whole: bool) -> om::ObjectMeta {
     let mut headers = meta.map_or_else(HashMap::new, |meta| map(&meta.headers));
     let known = (content_type as usize).checked_sub(1).and_then(|at| CONTENT_TYPES.get(at));
@@ -391,7 +398,7 @@ impl From<&ChecksumRow> for om::Checksum {
     }
 }
 
-/// Blocks as a writer names them, as slices of a row of `length` bytes.
+/// Converts a writer's blocks to the slices of a row that is `length` bytes long.
 pub fn slices(blocks: &[common::Block], length: u64) -> Vec<Slice> {
     let only = blocks.len() == 1;
     blocks
@@ -407,7 +414,7 @@ pub fn slices(blocks: &[common::Block], length: u64) -> Vec<Slice> {
         .collect()
 }
 
-/// Slices of a row of `length` bytes, as blocks; `None` where they name no valid block.
+/// Converts the slices of a row that is `length` bytes long to blocks. Returns `None` if a block id is invalid.
 pub fn blocks(slices: &[Slice], length: u64) -> Option<Vec<(BlockId, common::Block)>> {
     slices
         .iter()
@@ -424,22 +431,23 @@ pub fn blocks(slices: &[Slice], length: u64) -> Option<Vec<(BlockId, common::Blo
 }
 
 impl KeyRow {
-    /// Number of the command from which on it is there as it is.
+    /// Returns the sequence number from which the row has existed in its current form.
     pub const fn since(&self) -> u64 {
         if self.since == 0 { self.generation } else { self.since }
     }
 
-    /// Number of the command that wrote the last of its bytes: its generation to others.
+    /// Returns the sequence number of the command that last wrote or appended data. Clients see it as the key's
+    /// generation.
     pub fn written(&self) -> u64 {
         self.generation.max(self.appended)
     }
 
-    /// [`AttributesRow::describe`].
+    /// Returns the filesystem attributes in wire form. `full` includes the extended attributes.
     pub fn attributes(&self, whole: bool) -> Option<om::Attributes> {
         self.attributes.as_ref().map(|row| row.describe(whole))
     }
 
-    /// Adds blocks of `length` bytes together behind those that it has.
+    /// Appends blocks whose lengths add up to `length`.
     pub fn append(&mut self, blocks: &[common::Block], length: u64) {
         if let [only] = &mut self.slices[..]
             && only.sealed == 0
@@ -450,12 +458,12 @@ impl KeyRow {
         self.slices.extend(slices(blocks, self.length));
     }
 
-    /// Bytes of its last `count` blocks.
+    /// Returns the total length of the last `count` blocks.
     pub fn last_blocks(&self, count: usize) -> Result<u64> {
         Ok(self.blocks()?.iter().rev().take(count).map(|(_, block)| block.length).sum())
     }
 
-    /// Takes its last `count` blocks away, with their bytes.
+    /// Removes the last `count` blocks, shortens the key accordingly, and returns their slices.
     pub fn drop_last(&mut self, count: usize) -> Result<Vec<Slice>> {
         let gone = self.last_blocks(count)?;
         if let [only] = &mut self.slices[..]
@@ -467,27 +475,27 @@ impl KeyRow {
         Ok(self.slices.split_off(self.slices.len().saturating_sub(count)))
     }
 
-    /// How its bytes are encrypted.
+    /// Returns the encryption parameters, if the data is encrypted.
     pub fn encryption(&self) -> Option<&EncryptionRow> {
         self.meta.as_ref()?.encryption.as_ref()
     }
 
-    /// Bytes of the object itself: what encryption adds is not told to anybody.
+    /// Returns the object's length as clients see it, which excludes the encryption overhead.
     pub fn own_length(&self) -> u64 {
         self.length.saturating_sub(self.encryption().map_or(0, |encryption| encryption.overhead))
     }
 
-    /// Its blocks; an error where the row cannot be ours.
+    /// Returns the key's blocks, or a corruption error if a block id is invalid.
     pub fn blocks(&self) -> Result<Vec<(BlockId, common::Block)>> {
-        blocks(&self.slices, self.length).ok_or_else(|| super::corrupt(TABLE, "a block id without container"))
+        blocks(&self.slices, self.length).ok_or_else(|| super::corrupt(TABLE, "block id has no valid container id"))
     }
 
-    /// How its blocks are kept.
+    /// Returns the replication of the key's blocks.
     pub fn replication(&self) -> Replication {
         Replication::from_number(self.replication).unwrap_or_default()
     }
 
-    /// Bytes that it takes after replication.
+    /// Returns the number of bytes that the key occupies after replication.
     pub fn replicated_bytes(&self) -> u64 {
         match self.inline_copies {
             0 => self.replication().stored(self.length),
@@ -495,7 +503,7 @@ impl KeyRow {
         }
     }
 
-    /// What belongs to the object besides its bytes, in the wire's form.
+    /// Returns the object's metadata in wire form. `full` includes the metadata that listings omit.
     pub fn object_meta(&self, with_user: bool) -> om::ObjectMeta {
         om::ObjectMeta {
             etag_md5: self.etag_md5.clone(),
@@ -506,7 +514,7 @@ impl KeyRow {
     }
 }
 
-/// `Replication` as rows hold it.
+/// Returns the number under which rows store a replication.
 pub fn replication_number(replication: Replication) -> u32 {
     match replication {
         Replication::THREE => 0,
@@ -514,7 +522,7 @@ pub fn replication_number(replication: Replication) -> u32 {
     }
 }
 
-/// The `Replication` of a row's number.
+/// Returns the replication for a number stored in a row.
 pub fn replication_of(number: u32) -> Replication {
     match number {
         0 => Replication::THREE,
@@ -522,7 +530,7 @@ pub fn replication_of(number: u32) -> Replication {
     }
 }
 
-/// The key of an object.
+/// Returns the row key of a key.
 pub fn key(bucket: BucketId, key: &[u8]) -> Bytes {
     let mut out = Vec::with_capacity(8 + key.len());
     out.extend_from_slice(&bucket.get().to_be_bytes());
@@ -530,12 +538,12 @@ pub fn key(bucket: BucketId, key: &[u8]) -> Bytes {
     out.into()
 }
 
-/// Bucket and key of a row's key.
+/// Splits a row key into its bucket id and key name.
 pub fn split(row: &[u8]) -> Result<(BucketId, &[u8])> {
     super::split_u64(TABLE, row).map(|(bucket, key)| (BucketId(bucket), key))
 }
 
-/// The row of an object.
+/// Reads a key's row.
 pub fn get(view: &dyn Read, bucket: BucketId, of: &[u8]) -> Result<Option<KeyRow>> {
     super::get(view, TABLE, &key(bucket, of))
 }
@@ -561,9 +569,9 @@ mod tests {
     #[test]
     fn example_and_size_of_a_small_file() {
         crate::tables::test_support::check_example(&small(), "key");
-        // 8 bytes of bucket and 40 of name are the key; 8 more are RocksDB's.
+        // The row key has 8 bytes of bucket id and a name of 40 bytes. RocksDB adds 8 bytes.
         let whole = 8 + 40 + 8 + small().encoded_len();
-        assert!(whole <= 115, "{whole} bytes before compression; 130 on disk are the budget");
+        assert!(whole <= 115, "{whole} bytes before compression; the budget is 130 bytes on disk");
     }
 
     #[test]
@@ -599,7 +607,7 @@ mod tests {
         distinct.sort_unstable();
         distinct.dedup();
         assert_eq!(distinct.len(), CONTENT_TYPES.len());
-        assert_eq!(CONTENT_TYPES[2], "text/plain", "positions are stored");
+        assert_eq!(CONTENT_TYPES[2], "text/plain", "rows store these indexes, so they must not change");
     }
 
     proptest! {

@@ -1,41 +1,44 @@
-//! `lifecycle`: bucket id → how far the leader is in looking for what expired there.
+//! The progress of each bucket's lifecycle pass, which scans the bucket for expired versions.
+//!
+//! `lifecycle`: bucket id → [`PassRow`].
 
 use bytes::Bytes;
 use ozone_common::id::BucketId;
 use ozone_kvstore::{Read, Result, Table};
 
-/// The table.
+/// The table of lifecycle passes.
 pub const TABLE: Table = Table("lifecycle");
 
-/// A pass over all versions of a bucket: by name, the latest first. Tags 1–6 in use; 7 was a count that older rows still hold.
+/// The position of a pass over all versions of a bucket, ordered by name and then newest first. Tags 1–6 in use. Tag 7
+/// must not be reused, because older rows store a count in it.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct PassRow {
-    /// The day (UTC, since 1970) that it is for: everything expires at a midnight.
+    /// The day of the pass, in days since the Unix epoch. All expirations take effect at midnight UTC.
     #[prost(uint64, tag = "1")]
     pub day: u64,
-    /// Revision of the bucket's settings when it began.
+    /// Revision of the bucket's settings when the pass started.
     #[prost(uint64, tag = "2")]
     pub settings: u64,
-    /// Nothing is left to be looked at.
+    /// Whether the pass has scanned all versions.
     #[prost(bool, tag = "3")]
     pub done: bool,
-    /// The name looked at last,
+    /// The name of the last key scanned.
     #[prost(bytes = "bytes", tag = "4")]
     pub name: Bytes,
-    /// and the version of it; 0 = all.
+    /// Generation of the last version scanned; 0 = all versions of that key.
     #[prost(uint64, tag = "5")]
     pub generation: u64,
-    /// When that was made, which is when the next one had a successor.
+    /// Modification time of the last version scanned, which is when the next older version became noncurrent.
     #[prost(uint64, tag = "6")]
     pub modified_ms: u64,
 }
 
-/// The key.
+/// Returns the row key of a bucket's pass.
 pub fn key(bucket: BucketId) -> [u8; 8] {
     bucket.get().to_be_bytes()
 }
 
-/// The latest pass over a bucket.
+/// Reads a bucket's latest pass. A missing row reads as the default.
 pub fn get(view: &dyn Read, bucket: BucketId) -> Result<PassRow> {
     Ok(super::get(view, TABLE, &key(bucket))?.unwrap_or_default())
 }

@@ -54,7 +54,7 @@ impl From<ScmMark> for Marks {
     }
 }
 
-/// Returns the stored mark of the SCM; the default if there is none.
+/// Returns the stored mark of the SCM, or the default if there is none.
 pub fn scm(view: &dyn Read) -> Result<ScmMark> {
     view.get(meta::TABLE, SCM_MARK)?.map_or_else(|| Ok(ScmMark::default()), |value| decode(meta::TABLE, value))
 }

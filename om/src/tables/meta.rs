@@ -1,16 +1,16 @@
-//! `meta`: facts about the whole: how many `shards`, `buckets`, `grants`, `snapshots` and `tokens` there are.
+//! Cluster-wide counters.
 //!
-//! Values are varint-free: a number of eight bytes, big-endian.
+//! `meta`: `shards`, `buckets`, `grants`, `snapshots` or `tokens` → a big-endian `u64`.
 
 use ozone_kvstore::{Batch, Read, Result, Table};
 
-/// The table.
+/// The table of counters and other singleton rows.
 pub const TABLE: Table = Table("meta");
 
-/// A fact.
+/// A cluster-wide counter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fact {
-    /// Number of shards; none written = 1.
+    /// Number of namespace shards. A missing row means one shard.
     Shards,
     /// Number of buckets in the cluster.
     Buckets,
@@ -18,7 +18,7 @@ pub enum Fact {
     Grants,
     /// Number of snapshots of all buckets.
     Snapshots,
-    /// Number of delegation tokens, with the expired ones that are still stored.
+    /// Number of delegation tokens, including expired tokens that are still stored.
     Tokens,
 }
 
@@ -34,7 +34,7 @@ impl Fact {
     }
 }
 
-/// The number; 0 where there is no row.
+/// Reads a counter. A missing row reads as 0.
 pub fn get(view: &dyn Read, fact: Fact) -> Result<u64> {
     match view.get(TABLE, fact.key())? {
         None => Ok(0),
@@ -42,11 +42,11 @@ pub fn get(view: &dyn Read, fact: Fact) -> Result<u64> {
             .as_ref()
             .try_into()
             .map(u64::from_be_bytes)
-            .map_err(|_| super::corrupt(TABLE, format_args!("a value of {} bytes", value.len()))),
+            .map_err(|_| super::corrupt(TABLE, format_args!("value is {} bytes long instead of 8", value.len()))),
     }
 }
 
-/// Sets the number.
+/// Sets a counter.
 pub fn put(batch: &mut Batch, fact: Fact, number: u64) {
     batch.put(TABLE, fact.key(), number.to_be_bytes().to_vec());
 }

@@ -1,8 +1,9 @@
-//! Stored forms: one file per table.
+//! The OM's tables and the stored form of their rows, with one module per table or group of related tables.
 //!
-//! Keys are big-endian, so that iteration over a prefix is the order of a listing. Values are Protocol Buffers messages whose
-//! tags are never reused and whose defaults take no bytes; nothing that the key says is said again in the value.
-//! docs/internals/formats/om-rows.md describes every row; its examples are checked by the tests here.
+//! Numbers in keys are big-endian, so a prefix scan returns rows in listing order. `‖` denotes concatenation. Values
+//! are Protocol Buffers messages: tags are never reused, default values take no space, and a value does not repeat its
+//! key. A *sequence number* is the position of a command in the OM's history. docs/internals/formats/om-rows.md
+//! describes every row, and the tests here check its examples.
 
 pub mod acl;
 pub mod bucket;
@@ -31,10 +32,11 @@ use bytes::Bytes;
 use ozone_kvstore::{Read, Result, Table, TableOptions};
 use prost::Message;
 
-/// The latest version of the rows' formats; those before are read, and written until an admin finalizes an upgrade.
+/// The latest layout version of the rows. The OM reads earlier versions, and keeps writing them until an admin
+/// finalizes the upgrade.
 pub const LAYOUT: u32 = 1;
 
-/// Every table of the key-space manager and how it is used.
+/// All tables of the OM, each with its access pattern.
 pub const TABLES: &[(Table, TableOptions)] = &[
     (volume::TABLE, TableOptions::Few),
     (acl::TABLE, TableOptions::Rows),
@@ -73,7 +75,7 @@ pub const TABLES: &[(Table, TableOptions)] = &[
     (meta::TABLE, TableOptions::Few),
 ];
 
-/// A row that cannot be what we wrote: the member stops rather than guess.
+/// Returns the error for a row that the OM cannot have written. The member stops rather than guess at its meaning.
 pub(crate) fn corrupt(table: Table, detail: impl std::fmt::Display) -> ozone_kvstore::Error {
     ozone_kvstore::Error::Corrupt {
         attempted: format!("read a row of table `{}`", table.0),
@@ -96,7 +98,8 @@ pub(crate) fn get<M: Message + Default>(view: &dyn Read, table: Table, key: &[u8
     view.get(table, key)?.map(|value| decode(table, value)).transpose()
 }
 
-/// Appends a name so that it can be followed by others without losing its order: a byte 0 becomes `00 ff`, and `00 00` ends it.
+/// Appends `name` to `out` with each 0 byte escaped as `00 ff`. The caller can then add the terminator `00 00` and
+/// further fields without changing the sort order of names.
 pub(crate) fn escape(name: &[u8], out: &mut Vec<u8>) {
     for byte in name {
         out.push(*byte);
@@ -106,7 +109,7 @@ pub(crate) fn escape(name: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// The name that [`escape`] appended, without its end.
+/// Reverses [`escape`] for a name without its terminator. Returns `None` if the escaping is invalid.
 pub(crate) fn unescape(escaped: &[u8]) -> Option<Vec<u8>> {
     let mut name = Vec::with_capacity(escaped.len());
     let mut bytes = escaped.iter();
@@ -119,10 +122,10 @@ pub(crate) fn unescape(escaped: &[u8]) -> Option<Vec<u8>> {
     Some(name)
 }
 
-/// The first eight bytes of a key as a number, and what follows.
+/// Splits a row key into its leading big-endian `u64` and the remaining bytes.
 pub(crate) fn split_u64(table: Table, key: &[u8]) -> Result<(u64, &[u8])> {
     key.split_first_chunk().map_or_else(
-        || Err(corrupt(table, format_args!("a key of {} bytes", key.len()))),
+        || Err(corrupt(table, format_args!("row key field of {} bytes is too short for a u64", key.len()))),
         |(number, rest)| Ok((u64::from_be_bytes(*number), rest)),
     )
 }
@@ -132,7 +135,8 @@ pub(crate) mod test_support {
     use bytes::Bytes;
     use prost::Message;
 
-    /// Decoding what was encoded gives the same, and the encoding is what the format's description shows.
+    /// Asserts that `row` survives a round trip, and that its encoding matches the example `name` in the format's
+    /// documentation.
     pub(crate) fn check_example<M: Message + Default + PartialEq + std::fmt::Debug>(row: &M, name: &str) {
         let bytes = row.encode_to_vec();
         assert_eq!(&M::decode(Bytes::from(bytes.clone())).unwrap(), row);

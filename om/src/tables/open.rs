@@ -1,65 +1,68 @@
-//! `open`: bucket id ‖ lease → a file that somebody writes to; `lease_holder`: who → when they were last heard of.
+//! The tables of file leases.
+//!
+//! - `open`: bucket id ‖ lease → [`OpenRow`].
+//! - `lease_holder`: writer name → [`HolderRow`].
 
 use bytes::Bytes;
 use ozone_common::id::BucketId;
 use ozone_kvstore::{Read, Result, Table};
 
-/// Files that are open.
+/// The table of files that are open for writing.
 pub const TABLE: Table = Table("open");
-/// Writers that have any.
+/// The table of writers that have open files.
 pub const HOLDERS: Table = Table("lease_holder");
 
-/// Tags 1–5 in use.
+/// A file that is open for writing. Tags 1–5 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct OpenRow {
-    /// What follows the bucket's id in the key of the file's row.
+    /// The file's row key in the table `key`, without the bucket id.
     #[prost(bytes = "bytes", tag = "1")]
     pub name: Bytes,
-    /// The writer.
+    /// The name of the writer that holds the lease.
     #[prost(string, tag = "2")]
     pub holder: String,
-    /// UTC.
+    /// Time at which the file was opened, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "3")]
     pub opened_ms: u64,
-    /// The call that opened it, where that may be repeated in another session; else 0.
+    /// Id of the call that opened the file, if the call may be retried in another session; otherwise 0.
     #[prost(fixed64, tag = "4")]
     pub call: u64,
-    /// In which it was resumed last.
+    /// The epoch in which the writer last resumed the file. Syncs from earlier epochs are rejected.
     #[prost(uint64, tag = "5")]
     pub epoch: u64,
 }
 
-/// Tags 1–2 in use.
+/// A writer that holds file leases. Tags 1–2 in use.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct HolderRow {
-    /// UTC.
+    /// Time of the last lease renewal, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "1")]
     pub renewed_ms: u64,
-    /// How many it has open; with the last the row goes.
+    /// Number of files that the writer has open. The row is deleted when the last file is closed.
     #[prost(uint64, tag = "2")]
     pub files: u64,
 }
 
-/// The key of an open file.
+/// Returns the row key of an open file.
 pub fn key(bucket: BucketId, lease: u64) -> Vec<u8> {
     [bucket.get(), lease].map(u64::to_be_bytes).concat()
 }
 
-/// Bucket and lease of an open file.
+/// Splits a row key into its bucket id and lease.
 pub fn split(key: &[u8]) -> Result<(BucketId, u64)> {
     let (bucket, rest) = super::split_u64(TABLE, key)?;
     match super::split_u64(TABLE, rest)? {
         (lease, []) => Ok((BucketId(bucket), lease)),
-        _ => Err(super::corrupt(TABLE, "a key of more than 16 bytes")),
+        _ => Err(super::corrupt(TABLE, "row key is longer than 16 bytes")),
     }
 }
 
-/// An open file.
+/// Reads the row of an open file.
 pub fn get(view: &dyn Read, bucket: BucketId, lease: u64) -> Result<Option<OpenRow>> {
     super::get(view, TABLE, &key(bucket, lease))
 }
 
-/// A writer.
+/// Reads the row of a lease holder.
 pub fn holder(view: &dyn Read, name: &str) -> Result<Option<HolderRow>> {
     super::get(view, HOLDERS, name.as_bytes())
 }

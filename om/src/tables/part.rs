@@ -1,7 +1,9 @@
-//! `part`: bucket id ‖ upload id ‖ part number → a part: one row per part.
+//! The parts of multipart uploads and of the objects that they created.
 //!
-//! Completion joins parts without moving them: the key row names the upload, and its part rows stay as the object's list of parts and
-//! blocks. They are freed when the object is.
+//! `part`: bucket id ‖ upload id ‖ part number → [`PartRow`].
+//!
+//! Completing an upload does not move its parts. The key's row refers to the upload, whose part rows remain as the
+//! object's list of parts and blocks. They are freed together with the object.
 
 use bytes::Bytes;
 use ozone_common::id::BucketId;
@@ -10,43 +12,43 @@ use ozone_kvstore::{Read, Result, Table};
 use super::key::{ChecksumRow, Slice};
 use super::upload::UploadId;
 
-/// The table.
+/// The table of parts.
 pub const TABLE: Table = Table("part");
 
-/// Tags 1–7 in use.
+/// One part of a multipart upload or object. Tags 1–7 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PartRow {
-    /// Bytes, as stored.
+    /// Stored length in bytes, including encryption overhead.
     #[prost(uint64, tag = "1")]
     pub length: u64,
-    /// UTC.
+    /// Time at which the part was committed, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "2")]
     pub modified_ms: u64,
-    /// 16 bytes.
+    /// The 16-byte MD5 in the part's ETag.
     #[prost(bytes = "bytes", tag = "3")]
     pub md5: Bytes,
-    /// Blocks in order; as in a key row.
+    /// The part's blocks in order, as in a key's row.
     #[prost(message, repeated, tag = "4")]
     pub slices: Vec<Slice>,
-    /// As the client named it.
+    /// The part's S3 checksum, with the algorithm that the client chose.
     #[prost(message, optional, tag = "5")]
     pub checksum: Option<ChecksumRow>,
-    /// Of its key, where the upload is encrypted.
+    /// The salt from which the part's encryption key is derived, if the upload is encrypted.
     #[prost(bytes = "bytes", tag = "6")]
     pub salt: Bytes,
-    /// How many of its bytes are not the object's own.
+    /// Number of stored bytes that encryption added.
     #[prost(uint64, tag = "7")]
     pub overhead: u64,
 }
 
 impl PartRow {
-    /// Bytes of the object itself.
+    /// Returns the part's length as clients see it, which excludes the encryption overhead.
     pub const fn own_length(&self) -> u64 {
         self.length.saturating_sub(self.overhead)
     }
 }
 
-/// What all parts of an upload begin with.
+/// Returns the row key prefix of all parts of an upload.
 pub fn prefix(bucket: BucketId, upload: UploadId) -> [u8; 24] {
     let mut key = [0; 24];
     key[..8].copy_from_slice(&bucket.get().to_be_bytes());
@@ -54,7 +56,7 @@ pub fn prefix(bucket: BucketId, upload: UploadId) -> [u8; 24] {
     key
 }
 
-/// The key of a part.
+/// Returns the row key of a part.
 pub fn key(bucket: BucketId, upload: UploadId, part: u16) -> [u8; 26] {
     let mut key = [0; 26];
     key[..24].copy_from_slice(&prefix(bucket, upload));
@@ -62,16 +64,16 @@ pub fn key(bucket: BucketId, upload: UploadId, part: u16) -> [u8; 26] {
     key
 }
 
-/// Bucket, upload and number of a part.
+/// Splits a row key into its bucket id, upload id and part number.
 pub fn split(key: &[u8]) -> Result<(BucketId, UploadId, u16)> {
     let (bucket, rest) = super::split_u64(TABLE, key)?;
     match rest.split_first_chunk::<16>() {
         Some((upload, [high, low])) => Ok((BucketId(bucket), UploadId(*upload), u16::from_be_bytes([*high, *low]))),
-        _ => Err(super::corrupt(TABLE, "a key that is not of 26 bytes")),
+        _ => Err(super::corrupt(TABLE, "row key is not 26 bytes long")),
     }
 }
 
-/// The row of a part.
+/// Reads a part's row.
 pub fn get(view: &dyn Read, bucket: BucketId, upload: UploadId, part: u16) -> Result<Option<PartRow>> {
     super::get(view, TABLE, &key(bucket, upload, part))
 }

@@ -1,7 +1,11 @@
-//! `past`: rows that were there once, kept for as long as something shows them; `directory`: where directories are and were.
+//! The history that snapshots read: removed key rows, and the current and former locations of directories.
 //!
-//! A row of `past` is found by bucket, name and the command since which it was there, the latest first. Its bytes go with it, unless it is an *earlier* row of bytes that
-//! lived on: they got another name, or something besides them changed.
+//! - `past`: bucket id ‖ escaped name ‖ 0 0 ‖ inverted [`KeyRow::since`] → [`PastRow`].
+//! - `directory`: bucket id ‖ directory id ‖ inverted sequence number → [`DirectoryRow`].
+//!
+//! The inversion sorts the newest row first. A row stays in `past` as long as a snapshot needs it. Deleting the row
+//! also frees its data, unless a newer row shares the data because the key was only renamed or had its metadata
+//! changed.
 
 use std::ops::Bound;
 
@@ -12,51 +16,52 @@ use ozone_kvstore::{Read, Result, Table};
 use super::key::KeyRow;
 use super::{escape, unescape};
 
-/// The table.
+/// The table of removed key rows.
 pub const TABLE: Table = Table("past");
-/// Where directories are and were.
+/// The table of current and former directory locations.
 pub const DIRECTORIES: Table = Table("directory");
 
-/// Tags 1–3 in use.
+/// A key row that was removed but is retained for snapshots. Tags 1–3 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PastRow {
-    /// As it was.
+    /// The row as it was before its removal.
     #[prost(message, optional, tag = "1")]
     pub row: Option<KeyRow>,
-    /// Number of the command after which it was there no more.
+    /// Sequence number of the command that removed the row.
     #[prost(uint64, tag = "2")]
     pub removed: u64,
-    /// Its bytes are another row's now.
+    /// Whether a newer row owns the data, so that deleting this row must not free the data.
     #[prost(bool, tag = "3")]
     pub earlier: bool,
 }
 
-/// Tags 1–2 in use.
+/// The location of a directory during one period of time. Tags 1–2 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DirectoryRow {
-    /// Place of the directory's row: the id of the directory above ‖ its name with `/`.
+    /// The directory's name in the table `key`: the parent directory's id ‖ its name with a trailing `/`.
     #[prost(bytes = "bytes", tag = "1")]
     pub name: Bytes,
-    /// Number of the command after which it was there no more; 0 = it is.
+    /// Sequence number of the command that moved or deleted the directory; 0 = this is its current location.
     #[prost(uint64, tag = "2")]
     pub removed: u64,
 }
 
 impl PastRow {
-    /// From which command on a snapshot needs it: of its bytes, or as it was.
+    /// Returns the lowest sequence number of a snapshot that needs this row, either for the row itself or for the data
+    /// that it owns.
     pub fn needed_from(&self) -> u64 {
         self.row.as_ref().map_or(0, |row| if self.earlier { row.since() } else { row.since().min(row.generation) })
     }
 }
 
-/// What the keys of all rows of a name begin with.
+/// Returns the row key prefix of all rows with exactly this name.
 pub fn prefix(bucket: BucketId, name: &[u8]) -> Vec<u8> {
     let mut out = beginning(bucket, name);
     out.extend_from_slice(&[0, 0]);
     out
 }
 
-/// What the keys of all rows begin with whose names begin so.
+/// Returns the row key prefix of all rows whose names start with `name`.
 pub fn beginning(bucket: BucketId, name: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(8 + 2 * name.len() + 10);
     out.extend_from_slice(&bucket.get().to_be_bytes());
@@ -64,28 +69,28 @@ pub fn beginning(bucket: BucketId, name: &[u8]) -> Vec<u8> {
     out
 }
 
-/// The key.
+/// Returns the row key for the row of `name` that has existed from the sequence number `since`.
 pub fn key(bucket: BucketId, name: &[u8], since: u64) -> Vec<u8> {
     let mut out = prefix(bucket, name);
     out.extend_from_slice(&(!since).to_be_bytes());
     out
 }
 
-/// Splits a key into the name, and since when the row was there.
+/// Splits a row key into its name and the sequence number from which the row existed.
 pub fn split(key: &[u8]) -> Result<(Bytes, u64)> {
-    let bad = || super::corrupt(TABLE, "a key that is none of ours");
+    let bad = || super::corrupt(TABLE, "malformed row key");
     let (_, rest) = super::split_u64(TABLE, key)?;
     let (escaped, since) = rest.split_last_chunk::<8>().ok_or_else(bad)?;
     let escaped = escaped.strip_suffix(&[0, 0]).ok_or_else(bad)?;
     Ok((unescape(escaped).ok_or_else(bad)?.into(), !u64::from_be_bytes(*since)))
 }
 
-/// Key of where a directory is since `command`.
+/// Returns the row key for the location that a directory has had since `sequence`.
 pub fn directory_key(bucket: BucketId, directory: DirectoryId, command: u64) -> Vec<u8> {
     [bucket.get(), directory.get(), !command].map(u64::to_be_bytes).concat()
 }
 
-/// Where a directory was at a moment; `None` where it was not there.
+/// Returns a directory's location at `sequence`, or `None` if the directory did not exist then.
 pub fn directory_at(view: &dyn Read, bucket: BucketId, directory: DirectoryId, moment: u64) -> Result<Option<Bytes>> {
     let prefix = [bucket.get(), directory.get()].map(u64::to_be_bytes).concat();
     let from = directory_key(bucket, directory, moment);
@@ -114,7 +119,7 @@ mod tests {
                 keys.push(key);
             }
         }
-        assert!(keys.is_sorted(), "by name, the latest first");
+        assert!(keys.is_sorted(), "rows must sort by name and then newest first");
         assert!(split(&[0; 12]).is_err());
     }
 }

@@ -1,23 +1,26 @@
-//! `secret`: access key → whose it is and the secret with which its holder signs.
+//! S3 access keys and their secrets.
 //!
-//! As in Ozone a user's first access key is their name; further ones are drawn, and stand in the user's row of `identity`.
+//! `secret`: access key → [`SecretRow`].
+//!
+//! As in Apache Ozone, a user's first access key is the user name. Additional access keys are random, and are listed in
+//! the user's row in `identity`.
 
 use ozone_kvstore::{Read, Result, Table};
 
-/// The table.
+/// The table of S3 secrets.
 pub const TABLE: Table = Table("secret");
 
-/// Tags 1–3 in use. The secret is needed in the clear: signatures are made with it.
+/// The secret of an access key. It is stored in plaintext because verifying signatures needs it. Tags 1–3 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SecretRow {
-    /// 64 hexadecimal digits.
+    /// The secret key. A generated secret has 64 hexadecimal digits.
     #[prost(string, tag = "1")]
     pub secret_key: String,
-    /// UTC.
+    /// Creation time, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "2")]
     pub created_ms: u64,
-    /// Where it is not the access key.
+    /// The user that owns the access key. Empty if the access key is the user name.
     #[prost(string, tag = "3")]
     pub user: String,
 }
@@ -28,7 +31,7 @@ impl std::fmt::Debug for SecretRow {
     }
 }
 
-/// The row of an access key.
+/// Reads the row of an access key.
 pub fn get(view: &dyn Read, access_key: &str) -> Result<Option<SecretRow>> {
     super::get(view, TABLE, access_key.as_bytes())
 }

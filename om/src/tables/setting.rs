@@ -1,4 +1,8 @@
-//! `setting`: bucket id ‖ kind → document. Rows of their own, so that a long policy does not weigh on the bucket's, which every command reads.
+//! Bucket settings, such as the policy, CORS rules and lifecycle rules.
+//!
+//! `setting`: bucket id ‖ kind → document.
+//!
+//! Each setting has its own row, so that a long policy does not enlarge the bucket's row, which every command reads.
 
 use bytes::Bytes;
 use ozone_common::id::BucketId;
@@ -7,24 +11,24 @@ use ozone_proto::om::v1::SettingKind;
 
 use super::{corrupt, split_u64};
 
-/// The table.
+/// The table of bucket settings.
 pub const TABLE: Table = Table("setting");
 
-/// The key of a setting.
+/// Returns the row key of a setting.
 pub fn key(bucket: BucketId, kind: SettingKind) -> [u8; 9] {
     let mut key = first_key(bucket);
     key[8] = kind as u8;
     key
 }
 
-/// What all settings of a bucket come behind.
+/// Returns a lower bound for the row keys of a bucket's settings.
 pub fn first_key(bucket: BucketId) -> [u8; 9] {
     let mut key = [0; 9];
     key[..8].copy_from_slice(&bucket.get().to_be_bytes());
     key
 }
 
-/// Bucket and kind of a key.
+/// Splits a row key into its bucket id and setting kind.
 pub fn split(key: &[u8]) -> Result<(BucketId, SettingKind)> {
     let (bucket, kind) = split_u64(TABLE, key)?;
     match kind {
@@ -32,10 +36,10 @@ pub fn split(key: &[u8]) -> Result<(BucketId, SettingKind)> {
         _ => None,
     }
     .map(|kind| (BucketId(bucket), kind))
-    .ok_or_else(|| corrupt(TABLE, "a key of no known kind"))
+    .ok_or_else(|| corrupt(TABLE, "row key has an unknown setting kind"))
 }
 
-/// A setting of a bucket.
+/// Reads the document of a bucket setting.
 pub fn get(view: &dyn Read, bucket: BucketId, kind: SettingKind) -> Result<Option<Bytes>> {
     view.get(TABLE, &key(bucket, kind))
 }

@@ -1,6 +1,6 @@
-//! `snapshot`: bucket id ‖ name → a snapshot; `snapshot_name`: bucket id ‖ number → its name; `change`: what changed in a bucket that has snapshots.
+//! The tables of snapshots, and the journal of changes to buckets that have snapshots.
 //!
-//! A snapshot is nothing but a moment: the number of the command that made it.
+//! A snapshot stores no data. It is defined by the sequence number of the command that created it.
 
 use std::ops::Bound;
 
@@ -8,125 +8,126 @@ use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_kvstore::{Direction, Read, Result, Table};
 
-/// The table.
+/// Snapshots of whole buckets: bucket id ‖ name → [`SnapshotRow`].
 pub const TABLE: Table = Table("snapshot");
-/// Those of single directories: bucket id ‖ directory id ‖ name → a snapshot.
+/// Snapshots of directories: bucket id ‖ directory id ‖ name → [`SnapshotRow`].
 pub const OF_DIRECTORIES: Table = Table("directory_snapshot");
-/// Directories that may have some: bucket id ‖ directory id → nothing.
+/// Snapshottable directories: bucket id ‖ directory id → empty.
 pub const ALLOWED: Table = Table("snapshottable");
-/// Both kinds by number.
+/// The index of both kinds of snapshots: bucket id ‖ sequence number → name.
 pub const NAMES: Table = Table("snapshot_name");
-/// The journal.
+/// The change journal: [`change_key`] → [`ChangeRow`].
 pub const CHANGES: Table = Table("change");
-/// The queue of moments at which a snapshot was and is no more.
+/// The queue of deleted snapshots whose rows are waiting to be reclaimed.
 pub const DELETED: Table = Table("deleted_snapshot");
 
-/// Tags 1–2 in use.
+/// A snapshot. Tags 1–2 in use.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct SnapshotRow {
-    /// Number of the command that made it.
+    /// Sequence number of the command that created the snapshot.
     #[prost(uint64, tag = "1")]
     pub moment: u64,
-    /// UTC.
+    /// Creation time, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "2")]
     pub created_ms: u64,
 }
 
-/// An entry of the journal. Tags 1–3 in use.
+/// An entry of the change journal. Tags 1–3 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeRow {
-    /// Whose row changed.
+    /// The name of the changed row in the table `key`.
     #[prost(bytes = "bytes", tag = "1")]
     pub name: Bytes,
-    /// Since when the row was there that went to `past`; 0 = none did.
+    /// The `since` of the row that this change moved to `past`; 0 = no row was moved.
     #[prost(uint64, tag = "2")]
     pub past: u64,
-    /// It went with its directory.
+    /// Whether the row's removal took effect earlier, as when its directory was deleted. Diffs skip such entries.
     #[prost(bool, tag = "3")]
     pub with_directory: bool,
 }
 
-/// Tags 1–3 in use.
+/// A deleted snapshot whose rows are waiting to be reclaimed. Tags 1–3 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeletedSnapshotRow {
-    /// Bucket id.
+    /// The bucket's id.
     #[prost(uint64, tag = "1")]
     pub bucket: u64,
-    /// The moment.
+    /// The snapshot's sequence number.
     #[prost(uint64, tag = "2")]
     pub moment: u64,
-    /// The last entry of the journal that was looked at.
+    /// Key of the last journal entry that was processed. The next step resumes after it.
     #[prost(bytes = "bytes", tag = "3")]
     pub done: Bytes,
 }
 
-/// What snapshots are of.
+/// The bucket or directory that a snapshot covers.
 #[derive(Clone, Copy, Debug)]
 pub struct Scope {
-    /// The bucket.
+    /// The bucket's id.
     pub bucket: BucketId,
-    /// A directory in it; its own for the whole bucket.
+    /// The directory's id, or the root for the whole bucket.
     pub directory: DirectoryId,
 }
 
 impl Scope {
-    /// The table of its snapshots.
+    /// Returns the table that stores this scope's snapshots.
     pub fn table(self) -> Table {
         if self.directory == DirectoryId::ROOT { TABLE } else { OF_DIRECTORIES }
     }
 
-    /// What their keys begin with; also its key in [`ALLOWED`].
+    /// Returns the row key prefix of this scope's snapshots, which is also its row key in [`SNAPSHOTTABLE`].
     pub fn prefix(self) -> Bytes {
         super::usage::key(self.bucket, self.directory)
     }
 
-    /// The key of a snapshot.
+    /// Returns the row key of a snapshot.
     pub fn key(self, name: &str) -> Vec<u8> {
         [&self.prefix()[..], name.as_bytes()].concat()
     }
 
-    /// A snapshot by its name.
+    /// Reads a snapshot's row by name.
     pub fn get(self, view: &dyn Read, name: &str) -> Result<Option<SnapshotRow>> {
         super::get(view, self.table(), &self.key(name))
     }
 
-    /// Whether it may have snapshots. A bucket always may.
+    /// Returns whether this scope can have snapshots. A whole bucket always can.
     pub fn is_allowed(self, view: &dyn Read) -> Result<bool> {
         Ok(self.directory == DirectoryId::ROOT || view.get(ALLOWED, &self.prefix())?.is_some())
     }
 
-    /// How many it has.
+    /// Counts this scope's snapshots.
     pub fn count(self, view: &dyn Read) -> Result<u32> {
         let mut rows = view.scan_prefix(self.table(), &self.prefix(), Bound::Unbounded)?;
         rows.try_fold(0, |count: u32, row| row.map(|_| count + 1))
     }
 }
 
-/// The key of a snapshot's name.
+/// Returns a snapshot's row key in [`NAMES`].
 pub fn name_key(bucket: BucketId, moment: u64) -> Vec<u8> {
     [bucket.get(), moment].map(u64::to_be_bytes).concat()
 }
 
-/// The key of an entry of the journal: of a change at `moment`, written by command `by`.
+/// Returns the row key of a journal entry. The change took effect at `sequence`, and is entry number `index` of the
+/// command `written_by`.
 pub fn change_key(bucket: BucketId, moment: u64, by: u64, number: u32) -> Vec<u8> {
     let mut key = [bucket.get(), moment, by].map(u64::to_be_bytes).concat();
     key.extend_from_slice(&number.to_be_bytes());
     key
 }
 
-/// The moment of an entry of the journal.
+/// Returns the sequence number at which a journal entry's change took effect.
 pub fn change_moment(key: &[u8]) -> Result<u64> {
     let (_, rest) = super::split_u64(CHANGES, key)?;
     super::split_u64(CHANGES, rest).map(|(moment, _)| moment)
 }
 
-/// The latest snapshot before `moment`; 0 = none.
+/// Returns the sequence number of the bucket's latest snapshot before `sequence`, or 0 if there is none.
 pub fn latest_before(view: &dyn Read, bucket: BucketId, moment: u64) -> Result<u64> {
     let (from, to) = (name_key(bucket, 0), name_key(bucket, moment));
     next(view.scan(NAMES, Bound::Included(&from), Bound::Excluded(&to), Direction::Reverse)?)
 }
 
-/// The first snapshot after `moment`; 0 = none.
+/// Returns the sequence number of the bucket's first snapshot after `sequence`, or 0 if there is none.
 pub fn first_after(view: &dyn Read, bucket: BucketId, moment: u64) -> Result<u64> {
     let (from, to) = (name_key(bucket, moment), name_key(bucket, u64::MAX));
     next(view.scan(NAMES, Bound::Excluded(&from), Bound::Included(&to), Direction::Forward)?)

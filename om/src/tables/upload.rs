@@ -1,7 +1,10 @@
-//! `upload`: bucket id ‖ key, escaped ‖ 0 0 ‖ upload id → a multipart upload under way.
+//! Multipart uploads in progress.
 //!
-//! Escaping writes a byte 0 of the key as `0 ff`; then `0 0` ends it and order stays that of the keys (`0 0` < `0 ff` < `1`). Upload ids
-//! begin with the number of the command that made them, so uploads of one key are in order of their beginning, as S3 lists them.
+//! `upload`: bucket id ‖ escaped key name ‖ 0 0 ‖ upload id → [`UploadRow`].
+//!
+//! Escaping writes each 0 byte of the name as `0 ff`, so the terminator `0 0` preserves the order of names (`0 0` < `0
+//! ff` < `1`). An upload id starts with the sequence number of the command that created it, so a key's uploads are
+//! ordered by start time, as S3 lists them.
 
 use std::fmt;
 
@@ -12,22 +15,23 @@ use ozone_kvstore::{Read, Result, Table};
 
 use super::key::{ChecksumRow, MetaRow, replication_of};
 
-/// The table.
+/// The table of multipart uploads.
 pub const TABLE: Table = Table("upload");
 
-/// An upload: eight bytes of the command's number, eight random ones. 32 hexadecimal digits as text.
+/// The id of a multipart upload: the creating command's sequence number, followed by eight random bytes. Its text form
+/// is 32 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct UploadId(pub [u8; 16]);
 
 impl UploadId {
-    /// Makes one.
+    /// Creates an id from a sequence number and a random number.
     pub fn new(sequence: u64, random: u64) -> Self {
         let mut id = [0; 16];
         id[..8].copy_from_slice(&sequence.to_be_bytes());
         id[8..].copy_from_slice(&random.to_be_bytes());
         Self(id)
     }
-    /// Takes its text; `None` where it is not 32 hexadecimal digits.
+    /// Parses the text form. Returns `None` unless `text` is 32 hexadecimal digits.
     pub fn parse(text: &str) -> Option<Self> {
         let digits = text.as_bytes();
         if digits.len() != 32 || !digits.iter().all(u8::is_ascii_hexdigit) {
@@ -35,7 +39,7 @@ impl UploadId {
         }
         u128::from_str_radix(text, 16).ok().map(|number| Self(number.to_be_bytes()))
     }
-    /// Takes stored bytes.
+    /// Converts the stored form. Returns `None` unless `bytes` is 16 bytes long.
     pub fn from_slice(bytes: &[u8]) -> Option<Self> {
         bytes.try_into().ok().map(Self)
     }
@@ -52,37 +56,37 @@ impl fmt::Debug for UploadId {
     }
 }
 
-/// Tags 1–6 in use.
+/// A multipart upload in progress. Tags 1–6 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UploadRow {
-    /// UTC.
+    /// Start time, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "1")]
     pub initiated_ms: u64,
-    /// User.
+    /// The user that started the upload.
     #[prost(string, tag = "2")]
     pub owner: String,
-    /// Headers and user metadata of the object to be.
+    /// The metadata of the object that the upload will create.
     #[prost(message, optional, tag = "3")]
     pub meta: Option<MetaRow>,
-    /// A known content type, as in a key row.
+    /// The number of a common content type, as in a key's row.
     #[prost(uint32, tag = "4")]
     pub content_type: u32,
-    /// How the object will be checked: algorithm and whether composite; no value.
+    /// The algorithm and type (composite or full-object) of the object's checksum, without a value.
     #[prost(message, optional, tag = "5")]
     pub checksum: Option<ChecksumRow>,
-    /// `Replication`'s number; 0 = as its bucket says.
+    /// The number of the upload's `Replication`; 0 = the bucket's replication.
     #[prost(uint32, tag = "6")]
     pub replication: u32,
 }
 
 impl UploadRow {
-    /// How its parts are kept, where not as its bucket says.
+    /// Returns the upload's replication, if it overrides the bucket's.
     pub fn replication(&self) -> Option<Replication> {
         (self.replication != 0).then(|| replication_of(self.replication))
     }
 }
 
-/// Bucket id and escaped key: what uploads of keys that begin with `prefix` begin with.
+/// Returns the row key prefix of the uploads of all keys that start with `prefix`.
 pub fn prefix(bucket: BucketId, prefix: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(8 + prefix.len() + 18);
     out.extend_from_slice(&bucket.get().to_be_bytes());
@@ -90,23 +94,23 @@ pub fn prefix(bucket: BucketId, prefix: &[u8]) -> Vec<u8> {
     out
 }
 
-/// What all uploads of one key begin with.
+/// Returns the row key prefix of all uploads of one key.
 pub fn key_prefix(bucket: BucketId, key: &[u8]) -> Vec<u8> {
     let mut out = prefix(bucket, key);
     out.extend_from_slice(&[0, 0]);
     out
 }
 
-/// The key of an upload.
+/// Returns the row key of an upload.
 pub fn key(bucket: BucketId, key: &[u8], upload: UploadId) -> Vec<u8> {
     let mut out = key_prefix(bucket, key);
     out.extend_from_slice(&upload.0);
     out
 }
 
-/// Bucket, key and upload of a row's key.
+/// Splits a row key into its bucket id, key name and upload id.
 pub fn split(row: &[u8]) -> Result<(BucketId, Bytes, UploadId)> {
-    let bad = || super::corrupt(TABLE, "a key that is none of an upload");
+    let bad = || super::corrupt(TABLE, "malformed row key");
     let (bucket, rest) = super::split_u64(TABLE, row)?;
     let (escaped, upload) = rest.split_last_chunk::<16>().ok_or_else(bad)?;
     let escaped = escaped.strip_suffix(&[0, 0]).ok_or_else(bad)?;
@@ -114,7 +118,7 @@ pub fn split(row: &[u8]) -> Result<(BucketId, Bytes, UploadId)> {
     Ok((BucketId(bucket), key.into(), UploadId(*upload)))
 }
 
-/// The row of an upload.
+/// Reads an upload's row.
 pub fn get(view: &dyn Read, bucket: BucketId, of: &[u8], upload: UploadId) -> Result<Option<UploadRow>> {
     super::get(view, TABLE, &key(bucket, of, upload))
 }

@@ -1,5 +1,8 @@
-//! `usage`: bucket id, or bucket id ‖ directory id → what is in there adds up to, at any depth. Changes in the batch of the rows it counts, so it never
-//! drifts.
+//! Usage counters of buckets and directories, including all their descendants.
+//!
+//! `usage`: bucket id, or bucket id ‖ directory id → [`UsageRow`].
+//!
+//! A counter is updated in the same batch as the rows that it counts, so it never drifts.
 
 use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
@@ -8,61 +11,62 @@ use ozone_kvstore::{Read, Result, Table};
 
 use super::key::KeyRow;
 
-/// The table.
+/// The table of usage counters.
 pub const TABLE: Table = Table("usage");
 
-/// Tags 1–15 in use.
+/// The usage of a bucket or directory. Tags 1–15 in use.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct UsageRow {
-    /// Keys.
+    /// Number of keys.
     #[prost(uint64, tag = "1")]
     pub keys: u64,
-    /// Bytes of keys, before replication.
+    /// Bytes in keys, before replication.
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
-    /// Bytes of keys, after replication.
+    /// Bytes in keys, after replication.
     #[prost(uint64, tag = "3")]
     pub replicated_bytes: u64,
-    /// Multipart uploads under way.
+    /// Number of multipart uploads in progress.
     #[prost(uint64, tag = "4")]
     pub uploads: u64,
-    /// Bytes of their parts, before replication; of uploads that are kept as their bucket says.
+    /// Bytes in the parts of uploads that use the bucket's replication, before replication.
     #[prost(uint64, tag = "5")]
     pub part_bytes: u64,
-    /// Directories, at any depth.
+    /// Number of directories, at any depth.
     #[prost(uint64, tag = "6")]
     pub directories: u64,
-    /// Keys that are there no more and whose bytes are kept for snapshots.
+    /// Number of deleted or overwritten keys whose data is retained for snapshots.
     #[prost(uint64, tag = "7")]
     pub kept: u64,
-    /// Those bytes, after replication.
+    /// Bytes retained for snapshots, after replication.
     #[prost(uint64, tag = "8")]
     pub kept_bytes: u64,
-    /// Earlier versions of keys, and delete markers.
+    /// Number of noncurrent versions and delete markers.
     #[prost(uint64, tag = "9")]
     pub versions: u64,
-    /// Their bytes, after replication.
+    /// Bytes in noncurrent versions, after replication.
     #[prost(uint64, tag = "10")]
     pub version_bytes: u64,
-    /// Events that wait for somebody to be told.
+    /// Number of event notifications that are waiting to be delivered.
     #[prost(uint64, tag = "11")]
     pub events: u64,
-    /// Bytes of the parts of other uploads, after replication.
+    /// Bytes in the parts of uploads that override the bucket's replication, after replication.
     #[prost(uint64, tag = "12")]
     pub other_part_bytes: u64,
-    /// Of a directory: most bytes after replication; 0 = no quota. It is here since every change below reads this row anyway.
+    /// A directory's maximum number of bytes after replication; 0 = no quota. The quota is stored here because every
+    /// change under the directory already reads this row.
     #[prost(uint64, tag = "13")]
     pub quota_bytes: u64,
-    /// Of a directory: most keys and directories, with itself; 0 = no quota.
+    /// A directory's maximum number of keys and directories, including itself; 0 = no quota.
     #[prost(uint64, tag = "14")]
     pub quota_names: u64,
-    /// Snapshots of the directory and of those below it; not the bucket's own.
+    /// Number of snapshots of the directory and its descendants. Snapshots of the whole bucket are not counted.
     #[prost(uint64, tag = "15")]
     pub snapshots: u64,
 }
 
 impl UsageRow {
-    /// What an entry counts for by itself.
+    /// Returns the usage of a single key or directory, excluding the directory's contents.
     pub fn of(row: &KeyRow) -> Self {
         match row.directory {
             0 => Self { keys: 1, bytes: row.own_length(), replicated_bytes: row.replicated_bytes(), ..Self::default() },
@@ -70,19 +74,19 @@ impl UsageRow {
         }
     }
 
-    /// Counts an earlier version.
+    /// Adds a noncurrent version or delete marker.
     pub fn add_version(&mut self, row: &KeyRow) {
         self.versions += 1;
         self.version_bytes = self.version_bytes.saturating_add(row.replicated_bytes());
     }
 
-    /// Counts one less.
+    /// Subtracts a noncurrent version or delete marker.
     pub fn subtract_version(&mut self, row: &KeyRow) {
         self.versions = self.versions.saturating_sub(1);
         self.version_bytes = self.version_bytes.saturating_sub(row.replicated_bytes());
     }
 
-    /// The counter of an upload's parts, and what a part of `length` bytes adds to it.
+    /// Returns the counter for an upload's parts, and the amount that a part of `length` bytes adds to it.
     fn of_part(&mut self, replication: Option<Replication>, length: u64) -> (&mut u64, u64) {
         match replication {
             None => (&mut self.part_bytes, length),
@@ -90,24 +94,24 @@ impl UsageRow {
         }
     }
 
-    /// Counts a part. `replication` is the upload's, where it has one of its own.
+    /// Adds a part. `replication` is the upload's replication, if it overrides the bucket's.
     pub fn add_part(&mut self, replication: Option<Replication>, length: u64) {
         let (bytes, more) = self.of_part(replication, length);
         *bytes = bytes.saturating_add(more);
     }
 
-    /// Counts one less.
+    /// Subtracts a part that [`Self::add_part`] added.
     pub fn subtract_part(&mut self, replication: Option<Replication>, length: u64) {
         let (bytes, less) = self.of_part(replication, length);
         *bytes = bytes.saturating_sub(less);
     }
 
-    /// Whether there are neither keys nor directories.
+    /// Returns whether there are no keys and no directories.
     pub const fn is_empty(&self) -> bool {
         self.keys == 0 && self.directories == 0
     }
 
-    /// Counts more.
+    /// Adds the counts of keys, bytes, directories and snapshots in `other`.
     pub const fn add(&mut self, more: &Self) {
         self.keys = self.keys.saturating_add(more.keys);
         self.bytes = self.bytes.saturating_add(more.bytes);
@@ -116,7 +120,7 @@ impl UsageRow {
         self.snapshots = self.snapshots.saturating_add(more.snapshots);
     }
 
-    /// Counts less.
+    /// Subtracts the counts of keys, bytes, directories and snapshots in `other`.
     pub const fn subtract(&mut self, less: &Self) {
         self.keys = self.keys.saturating_sub(less.keys);
         self.bytes = self.bytes.saturating_sub(less.bytes);
@@ -126,7 +130,7 @@ impl UsageRow {
     }
 }
 
-/// The key; the bucket's own directory, 0, is not named in it.
+/// Returns the row key of a directory's usage. The key of the bucket's root directory omits the directory id.
 pub fn key(bucket: BucketId, directory: DirectoryId) -> Bytes {
     let bucket = bucket.get().to_be_bytes();
     match directory.get() {
@@ -135,19 +139,17 @@ pub fn key(bucket: BucketId, directory: DirectoryId) -> Bytes {
     }
 }
 
-/// Splits a key.
+/// Splits a row key into its bucket id and directory id.
 pub fn split(key: &[u8]) -> Result<(BucketId, DirectoryId)> {
     let (bucket, rest) = super::split_u64(TABLE, key)?;
     let directory = match rest {
         [] => 0,
-        rest => {
-            u64::from_be_bytes(rest.try_into().map_err(|_| super::corrupt(TABLE, "a key of neither 8 nor 16 bytes"))?)
-        }
+        rest => u64::from_be_bytes(rest.try_into().map_err(|_| super::corrupt(TABLE, "row key is not 8 or 16 bytes"))?),
     };
     Ok((BucketId(bucket), DirectoryId(directory)))
 }
 
-/// Usage of a bucket or of a directory in it; all zero where there is no row.
+/// Reads the usage of a bucket or directory. A missing row reads as all zeros.
 pub fn get(view: &dyn Read, bucket: BucketId, directory: DirectoryId) -> Result<UsageRow> {
     Ok(super::get(view, TABLE, &key(bucket, directory))?.unwrap_or_default())
 }

@@ -1,6 +1,9 @@
-//! `value`: bucket id ‖ generation → the bytes of an inline object. A table of large values: no listing and no stat reads it.
+//! The data of inline objects. It has its own table, so that listings and stat calls do not read these large values.
 //!
-//! The key names the generation, not the object's key, so that a reader who holds a key row finds exactly its bytes.
+//! `value`: bucket id ‖ generation → data.
+//!
+//! The row key contains the generation instead of the key name, so a reader that has a key's row always finds the data
+//! that belongs to that row.
 
 use bytes::Bytes;
 use ozone_common::checksum::crc32c;
@@ -10,10 +13,10 @@ use ozone_kvstore::{Read, Result, Table};
 use super::corrupt;
 use super::key::KeyRow;
 
-/// The table.
+/// The table of inline values.
 pub const TABLE: Table = Table("value");
 
-/// The key of an inline object's bytes.
+/// Returns the row key of an inline value.
 pub fn key(bucket: BucketId, generation: u64) -> [u8; 16] {
     let mut key = [0; 16];
     key[..8].copy_from_slice(&bucket.get().to_be_bytes());
@@ -30,7 +33,7 @@ pub fn get(view: &dyn Read, bucket: BucketId, row: &KeyRow) -> Result<Option<(By
         return Ok(None);
     }
     let bytes = view.get(TABLE, &key(bucket, row.generation))?.filter(|bytes| bytes.len() as u64 == row.length);
-    let bytes = bytes.ok_or_else(|| corrupt(TABLE, "an inline value is missing or of another length"))?;
+    let bytes = bytes.ok_or_else(|| corrupt(TABLE, "an inline value is missing or has the wrong length"))?;
     let crc = crc32c(&bytes);
     if row.inline_crc32c.is_some_and(|stored| stored != crc) {
         return Err(corrupt(TABLE, "an inline value does not match the checksum in its key's row"));

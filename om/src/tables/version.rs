@@ -1,6 +1,7 @@
-//! `version`: what a key was before, in a bucket that keeps that. The latest version of a key that is there is its row of `key`; a delete marker is always here.
+//! Noncurrent versions and delete markers in versioned buckets. A key's current version is its row in `key`, but a
+//! delete marker is always stored here, even if it is the latest version.
 //!
-//! Keys are those of [`super::past`], by the command that made the version.
+//! Row keys have the same format as in [`super::past`], with the version's generation as the sequence number.
 
 use std::fmt;
 use std::ops::Bound;
@@ -11,53 +12,53 @@ use ozone_kvstore::{Read, Result, Table};
 use super::key::KeyRow;
 use super::{decode, past};
 
-/// The table.
+/// The table of noncurrent versions and delete markers.
 pub const TABLE: Table = Table("version");
 
-/// Tags 1–2 in use.
+/// A version of a key, or a delete marker. Tags 1–2 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VersionRow {
-    /// As it was.
+    /// The key's row as of this version.
     #[prost(message, optional, tag = "1")]
     pub row: Option<KeyRow>,
-    /// Number of the command after which it was the key no more; 0 = it never was: a delete marker.
+    /// Sequence number of the command that made the version noncurrent; 0 = a delete marker.
     #[prost(uint64, tag = "2")]
     pub removed: u64,
 }
 
 impl VersionRow {
-    /// The latest version, which is a row of `key`.
+    /// Wraps a row of `key` as the current version.
     pub const fn current(row: KeyRow) -> Self {
         Self { row: Some(row), removed: u64::MAX }
     }
 
-    /// Whether it says that there is no key.
+    /// Returns whether this is a delete marker.
     pub const fn is_marker(&self) -> bool {
         self.removed == 0
     }
 
-    /// The key as it was.
+    /// Returns the key's row as of this version.
     pub fn into_row(self) -> KeyRow {
         self.row.unwrap_or_default()
     }
 }
 
-/// What S3 calls a version by.
+/// An S3 version id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum VersionId {
-    /// The one that was written without versioning; each key has at most one.
+    /// The version that was written while versioning was off or suspended. Each key has at most one.
     Null,
-    /// That of a generation.
+    /// The version with this generation.
     Of(u64),
 }
 
 impl VersionId {
-    /// The id of a row.
+    /// Returns the version id of a row.
     pub const fn of(row: &KeyRow) -> Self {
         if row.versioned { Self::Of(row.generation) } else { Self::Null }
     }
 
-    /// Reads what [`fmt::Display`] wrote; `None` where it is no such text.
+    /// Parses the output of [`fmt::Display`]. Returns `None` for any other text.
     pub fn parse(text: &str) -> Option<Self> {
         match text {
             "null" => Some(Self::Null),
@@ -78,12 +79,12 @@ impl fmt::Display for VersionId {
     }
 }
 
-/// An earlier version, or a delete marker.
+/// Reads a noncurrent version or a delete marker.
 pub fn get(view: &dyn Read, bucket: BucketId, name: &[u8], generation: u64) -> Result<Option<VersionRow>> {
     super::get(view, TABLE, &past::key(bucket, name, generation))
 }
 
-/// The latest of those here.
+/// Reads a key's newest row in this table.
 pub fn latest(view: &dyn Read, bucket: BucketId, name: &[u8]) -> Result<Option<VersionRow>> {
     let entry = view.scan_prefix(TABLE, &past::prefix(bucket, name), Bound::Unbounded)?.next();
     entry.map(|entry| decode(TABLE, entry?.1)).transpose()

@@ -1,64 +1,67 @@
-//! `volume`: name → who owns it and how many buckets it has.
+//! The volume tables.
+//!
+//! - `volume`: name → [`VolumeRow`].
+//! - `volume_usage`: name → [`VolumeUsageRow`].
 
 use bytes::Bytes;
 use ozone_kvstore::{Read, Result, Table};
 
 use super::acl::AclRow;
 
-/// The table.
+/// The table of volumes.
 pub const TABLE: Table = Table("volume");
 
-/// Tags 1–7 in use.
+/// A volume. Tags 1–7 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeRow {
-    /// User.
+    /// The user that owns the volume.
     #[prost(string, tag = "1")]
     pub owner: String,
-    /// UTC.
+    /// Creation time, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "2")]
     pub created_ms: u64,
-    /// UTC; when it or its set of buckets last changed.
+    /// Time of the last change to the volume or its set of buckets, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "3")]
     pub modified_ms: u64,
-    /// Buckets in it.
+    /// Number of buckets in the volume.
     #[prost(uint64, tag = "4")]
     pub bucket_count: u64,
-    /// Most buckets; 0 = no quota.
+    /// Maximum number of buckets; 0 = no quota.
     #[prost(uint64, tag = "5")]
     pub quota_buckets: u64,
-    /// Who but the owner may do what.
+    /// The native ACL, without the owner's implicit entry.
     #[prost(message, repeated, tag = "6")]
     pub acl: Vec<AclRow>,
-    /// Users of the tenant of its name have their S3 buckets here.
+    /// Whether the volume holds the S3 buckets of the tenant with the same name.
     #[prost(bool, tag = "7")]
     pub tenant: bool,
 }
 
-/// Volumes that have a quota of bytes.
+/// The table of volume usage. Only volumes with a byte quota have a row.
 pub const USAGE: Table = Table("volume_usage");
 
-/// Tags 1–2 in use.
+/// The usage and byte quota of a volume. Tags 1–2 in use.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct VolumeUsageRow {
-    /// Bytes that its buckets take after replication.
+    /// Bytes that the volume's buckets occupy after replication.
     #[prost(uint64, tag = "1")]
     pub used: u64,
-    /// The most.
+    /// Maximum number of bytes after replication.
     #[prost(uint64, tag = "2")]
     pub quota: u64,
 }
 
-/// Usage of a volume, where it has a quota of bytes.
+/// Reads a volume's usage, which is tracked only if the volume has a byte quota.
 pub fn usage(view: &dyn Read, name: &str) -> Result<Option<VolumeUsageRow>> {
     super::get(view, USAGE, name.as_bytes())
 }
 
-/// The key: the name itself.
+/// Returns the row key of a volume, which is its name.
 pub fn key(name: &str) -> Bytes {
     Bytes::copy_from_slice(name.as_bytes())
 }
 
-/// The row of a volume.
+/// Reads a volume's row.
 pub fn get(view: &dyn Read, name: &str) -> Result<Option<VolumeRow>> {
     super::get(view, TABLE, name.as_bytes())
 }
