@@ -1,4 +1,4 @@
-//! Settings of a datanode; the default is a working development node.
+//! Datanode settings. The defaults run a working development node.
 
 use std::path::{Path, PathBuf};
 
@@ -9,63 +9,70 @@ use serde::{Deserialize, Serialize};
 
 use crate::volume::VolumeFolder;
 
-/// LIMIT: disk volumes of one datanode.
+/// LIMIT: maximum number of disk volumes per datanode.
 const VOLUMES_MAX: usize = 64;
-/// LIMIT: length of the name under which it is reached.
+/// LIMIT: maximum length of the advertised host name, in bytes.
 const HOST_MAX: usize = 253;
-/// What the disk balancer's threshold may be, as a part of a disk volume.
+/// Valid range of the disk balancer's threshold, as a fraction of a disk volume's capacity.
 const BALANCER_THRESHOLDS: std::ops::RangeInclusive<f64> = 0.01..=1.0;
-/// Bytes of a block on their way that a writer needs to keep a disk busy: two whole frames.
+/// Minimum number of in-flight bytes that a block's writer needs to keep a disk busy: two full frames.
 const WINDOW_MIN: u64 = 2 * FRAME_PAYLOAD_MAX as u64;
 
-/// The section `datanode`.
+/// The `datanode` section of the settings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Where clients read and write blocks; port 0 = any free one.
+    /// Address on which clients read and write blocks. Port 0 picks a free port.
     pub data_bind: String,
-    /// Where metrics and health are served.
+    /// Address of the metrics and health endpoints.
     pub http_bind: String,
-    /// Name or address under which clients reach it; empty = the address it listens on.
+    /// Host name or IP address that clients use to reach this datanode. If empty, the IP address of `data_bind` is
+    /// used.
     pub host: String,
-    /// This role's own folder: identity and the SCM's term.
+    /// Directory for the datanode's own state, such as its identity and the SCM's latest term.
     pub data: PathBuf,
-    /// Folders of the disk volumes, one a disk; none = `volume` in `data`. `[SSD]/data1` and `[HDD]/data2` say what they are on where the kernel does not know.
+    /// Directories of the disk volumes, one per disk. If empty, the subdirectory `volume` of `data` is used. If the
+    /// kernel does not report the media type, give it as a prefix: `[SSD]/data1` or `[HDD]/data2`.
     pub volumes: Vec<VolumeFolder>,
-    /// The container manager's members.
+    /// Addresses of the SCMs.
     pub scm_addresses: Vec<String>,
-    /// Space of each disk volume that stays free.
+    /// Space to keep free on each disk volume.
     pub reserved: ByteSize,
-    /// Connections of clients.
+    /// Maximum number of client connections.
     pub connections: usize,
-    /// A connection without a request for one to two times this long is closed, which ends its open blocks.
+    /// A connection is closed after it has been idle for one to two times this duration. That ends its open blocks.
     pub idle_timeout: TimeSpan,
-    /// Blocks that one connection may have open.
+    /// Maximum number of open blocks per connection.
     pub open_blocks_per_connection: usize,
-    /// Bytes of one connection that may be on their way into the store.
+    /// Maximum number of received bytes per connection that are not yet written to the store.
     pub in_flight_per_connection: ByteSize,
-    /// Bytes of answers that may wait for one connection's reader.
+    /// Maximum number of response bytes queued per connection until the client reads them.
     pub queued_per_connection: ByteSize,
-    /// Bytes of open blocks that may be on their way into the store, all connections together.
+    /// Memory for data of open blocks that is not yet written to the store, shared by all connections.
     pub open_blocks_memory: ByteSize,
-    /// Whether clients and datanodes on this host reach it by a Unix socket and shared memory, rather than by TCP.
+    /// Whether clients and datanodes on the same host connect through a Unix socket and shared memory instead of TCP.
     pub local: bool,
-    /// Bytes a second that copies of containers to this node may take, and as much those from it.
+    /// Maximum bandwidth for container replication, in bytes per second. Applies separately to inbound and outbound
+    /// traffic.
     pub copy_bandwidth: ByteSize,
-    /// A disk volume is taken out of use once a write or read of it has gone on for so long.
+    /// A disk volume is marked as failed if a read or write takes this long.
     pub disk_timeout: TimeSpan,
-    /// Bytes a second of each disk volume that are read to find damage before a reader does; 0 = none.
+    /// Read bandwidth per disk volume, in bytes per second, for the background scan that detects corruption. 0 disables
+    /// the scan.
     pub scan_bandwidth: ByteSize,
-    /// How often all of a disk volume is read so, where the bandwidth allows it.
+    /// How often each disk volume is scanned in full, if `scan_bandwidth` allows it.
     pub scan_interval: TimeSpan,
-    /// From the begin of one scan of metadata to that of the next, at least: whether the block index says what the disk volume holds.
+    /// Minimum time between the starts of two metadata scans, which check the block index against the disk volume's
+    /// contents.
     pub metadata_scan_interval: TimeSpan,
-    /// Bytes a second that are moved from fuller to emptier disk volumes of this node, where there are several; 0 = none.
+    /// Bandwidth, in bytes per second, at which the disk balancer moves replicas from fuller to emptier disk volumes of
+    /// this datanode. 0 disables the disk balancer.
     pub balancer_bandwidth: ByteSize,
-    /// How much fuller or emptier than all together a disk volume may be before replicas are moved, as a part of it.
+    /// How far a disk volume's utilization may differ from the datanode's overall utilization before the disk balancer
+    /// moves replicas, as a fraction of the volume's capacity.
     pub balancer_threshold: f64,
-    /// Whether connections are authenticated in full; without it only loopback addresses are bound.
-    #[serde(skip)] // `security.enabled`, which all roles share
+    /// Whether connections are fully authenticated. If false, the datanode binds only to loopback addresses.
+    #[serde(skip)] // Set from `security.enabled`, which all roles share.
     pub security_enabled: bool,
 }
 
@@ -99,35 +106,41 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Checks the settings as a whole.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// `InvalidArgument`: one line that names the setting and what would be right.
+    /// `InvalidArgument`, with a one-line message that names the setting and its valid values.
     pub fn validate(&self) -> Result<()> {
         let check =
             |holds: bool, text: &str| if holds { Ok(()) } else { Err(Error::invalid(format!("datanode.{text}"))) };
-        check(!self.scm_addresses.is_empty(), "scm_addresses: at least one address is needed")?;
-        check(self.host.len() <= HOST_MAX, "host: a name has at most 253 bytes")?;
-        check(self.volumes.len() <= VOLUMES_MAX, "volumes: at most 64 are possible")?;
+        check(!self.scm_addresses.is_empty(), "scm_addresses: must contain at least one address")?;
+        check(self.host.len() <= HOST_MAX, "host: must be at most 253 bytes long")?;
+        check(self.volumes.len() <= VOLUMES_MAX, "volumes: must contain at most 64 directories")?;
         let paths = || self.volumes.iter().map(|volume| volume.path.as_path());
         let mut sorted: Vec<&Path> = paths().collect();
         sorted.sort_unstable();
-        check(sorted.windows(2).all(|pair| pair[0] != pair[1]), "volumes: each folder can be named once only")?;
-        check(paths().all(|path| path != self.data), "volumes: `data` itself cannot be a disk volume")?;
+        check(sorted.windows(2).all(|pair| pair[0] != pair[1]), "volumes: must not contain a directory twice")?;
+        check(paths().all(|path| path != self.data), "volumes: must not contain the `data` directory itself")?;
         let printable = |path: &Path| path.to_str().is_some_and(|text| !text.chars().any(char::is_control));
-        check(paths().all(printable), "volumes: a folder's name must be UTF-8 without control characters")?;
-        check(self.copy_bandwidth.get() >= 1 << 20, "copy_bandwidth: at least 1MiB is needed")?;
-        check(self.disk_timeout.as_millis() >= 1000, "disk_timeout: at least 1s is needed")?;
-        check(BALANCER_THRESHOLDS.contains(&self.balancer_threshold), "balancer_threshold: 0.01 to 1")?;
-        check(self.connections > 0, "connections: at least 1 is needed")?;
-        check((1..=65_536).contains(&self.open_blocks_per_connection), "open_blocks_per_connection: 1 to 65536")?;
-        check(self.idle_timeout.as_millis() >= 1000, "idle_timeout: at least 1s is needed")?;
-        check(self.in_flight_per_connection.get() >= WINDOW_MIN, "in_flight_per_connection: at least 8MiB are needed")?;
-        check(self.queued_per_connection.get() >= 64 << 10, "queued_per_connection: at least 64KiB are needed")?;
-        check(self.open_blocks_memory.get() >= WINDOW_MIN, "open_blocks_memory: at least 8MiB are needed")
+        check(paths().all(printable), "volumes: paths must be UTF-8 without control characters")?;
+        check(self.copy_bandwidth.get() >= 1 << 20, "copy_bandwidth: must be at least 1MiB")?;
+        check(self.disk_timeout.as_millis() >= 1000, "disk_timeout: must be at least 1s")?;
+        check(
+            BALANCER_THRESHOLDS.contains(&self.balancer_threshold),
+            "balancer_threshold: must be between 0.01 and 1",
+        )?;
+        check(self.connections > 0, "connections: must be at least 1")?;
+        check(
+            (1..=65_536).contains(&self.open_blocks_per_connection),
+            "open_blocks_per_connection: must be between 1 and 65536",
+        )?;
+        check(self.idle_timeout.as_millis() >= 1000, "idle_timeout: must be at least 1s")?;
+        check(self.in_flight_per_connection.get() >= WINDOW_MIN, "in_flight_per_connection: must be at least 8MiB")?;
+        check(self.queued_per_connection.get() >= 64 << 10, "queued_per_connection: must be at least 64KiB")?;
+        check(self.open_blocks_memory.get() >= WINDOW_MIN, "open_blocks_memory: must be at least 8MiB")
     }
 
-    /// Folders of the disk volumes.
+    /// Returns the directories of the disk volumes, or the default directory if none is configured.
     pub(crate) fn volume_folders(&self) -> Vec<VolumeFolder> {
         if self.volumes.is_empty() { vec![self.data.join("volume").into()] } else { self.volumes.clone() }
     }

@@ -1,4 +1,4 @@
-//! Puts a datanode together: folders, store, listeners, heartbeats; and takes it down in order.
+//! Datanode startup and orderly shutdown: the directories, the store, the listeners and the heartbeats.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -37,41 +37,43 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// Where clients read and write blocks.
+    /// Returns the address on which clients read and write blocks.
     pub const fn data_address(&self) -> SocketAddr {
         self.data_address
     }
 
-    /// Where metrics and health are.
+    /// Returns the address of the metrics and health endpoints.
     pub const fn http_address(&self) -> SocketAddr {
         self.http_address
     }
 
-    /// Who it is; made at the first start of its data folder.
+    /// Returns the datanode's ID, which is generated when its data directory is first used.
     pub const fn id(&self) -> DatanodeId {
         self.datanode
     }
 
-    /// Returns when all has ended: after the token given to the start was cancelled, or when a server failed.
+    /// Waits until the datanode has stopped. It stops when the token passed to [`start`] is cancelled or one of its
+    /// servers fails.
     ///
     /// # Errors
-    /// Where the store could not be closed in order. Nothing acknowledged is lost by that.
+    /// Fails if the store could not be closed cleanly. No acknowledged write is lost in that case.
     pub async fn join(self) -> Result<()> {
-        // ORDER: requests and commands in progress have their answers before the store stops.
+        // ORDER: in-flight requests and commands get their responses before the store stops.
         wait_for_shutdown(&self.shutdown, &self.tasks).await;
         let closing = tokio::task::spawn_blocking(move || self.store.close());
-        closing.await.map_err(|error| Error::internal(format!("closing the store: {error}")))
+        closing.await.map_err(|error| Error::internal(format!("failed to close the store: {error}")))
     }
 }
 
-/// Starts a datanode on its folders.
+/// Starts a datanode on its configured directories.
 ///
 /// # Errors
-/// One line each: a setting that is wrong, an address that cannot be bound, a folder of another cluster, datanode or role, no disk volume that can be used.
+/// Fails with a one-line message if a setting is invalid, an address cannot be bound, a directory belongs to another
+/// cluster, datanode or role, or no disk volume is usable.
 pub async fn start(config: Config, secret: ClusterSecret, env: Env, shutdown: CancellationToken) -> Result<Handle> {
     config.validate()?;
     ozone_common::telemetry::install_metrics();
-    // ORDER: ports first, so that a second start on the same settings touches no folder.
+    // ORDER: bind the ports first, so that a second process with the same settings fails before it touches a directory.
     let listeners = Listeners::bind(&config.data_bind, &config.http_bind, config.security_enabled).await?;
     let (data_address, http_address) = listeners.addresses()?;
     let opening = {
@@ -79,7 +81,7 @@ pub async fn start(config: Config, secret: ClusterSecret, env: Env, shutdown: Ca
         tokio::task::spawn_blocking(move || open(&config, secret.cluster, &env).map(|opened| (opened, secret)))
     };
     let ((identity, store, term, marks), secret) =
-        opening.await.map_err(|error| Error::internal(format!("opening the store: {error}")))??;
+        opening.await.map_err(|error| Error::internal(format!("failed to open the store: {error}")))??;
     let (datanode, store) = (identity.datanode, Arc::new(store));
 
     let tasks = TaskTracker::new();
@@ -113,11 +115,11 @@ pub async fn start(config: Config, secret: ClusterSecret, env: Env, shutdown: Ca
     }
     let status = status_http::serve(listeners.status, ready(reporter, store.clone()), shutdown.clone());
     track_status_server("datanode", &tasks, status);
-    tracing::info!(%data_address, %http_address, %datanode, cluster = %secret.cluster, "datanode serves");
+    tracing::info!(%data_address, %http_address, %datanode, cluster = %secret.cluster, "datanode started");
     Ok(Handle { data_address, http_address, datanode, store, tasks, shutdown })
 }
 
-/// Waits for the disk.
+/// Loads the datanode's persistent state and opens the store. Blocks on disk I/O.
 fn open(
     config: &Config,
     cluster: ozone_common::id::ClusterId,
@@ -132,7 +134,8 @@ fn open(
     let volume = |VolumeFolder { path, media }| VolumeConfig { path, media, reserved_bytes };
     let volumes = folders.into_iter().map(volume).collect();
     let owner = Owner { cluster, datanode: identity.datanode };
-    // Whoever has credit finds room in the queue, beside small blocks and copies.
+    // Make the queue large enough that a writer with flow-control credit always finds space, alongside small blocks and
+    // replication traffic.
     let options = Options {
         lane_queue_bytes: 2 * config.open_blocks_memory.as_usize(),
         disk_timeout: config.disk_timeout.duration(),
@@ -150,7 +153,7 @@ fn open(
     Ok((identity, store, term, marks))
 }
 
-/// Ready: an SCM hears from it, and all its disk volumes are in use.
+/// Returns the readiness check. The datanode is ready if it is registered with an SCM and no disk volume has failed.
 fn ready(reporter: Arc<Reporter>, store: Arc<Store>) -> status_http::Ready {
     Arc::new(move || {
         let mut reasons = Vec::new();
@@ -158,7 +161,7 @@ fn ready(reporter: Arc<Reporter>, store: Arc<Store>) -> status_http::Ready {
             reasons.push("not registered with an SCM".to_owned());
         }
         let failed = store.usage().into_iter().filter_map(|volume| volume.failed.map(|why| (volume.path, why)));
-        reasons.extend(failed.map(|(path, why)| format!("disk volume `{}` is out of use: {why}", path.display())));
+        reasons.extend(failed.map(|(path, why)| format!("disk volume `{}` has failed: {why}", path.display())));
         reasons
     })
 }

@@ -1,4 +1,4 @@
-//! Settings of the gateway; the default is a working development node.
+//! Filesystem gateway settings. The defaults run a working development node.
 
 use std::time::Duration;
 
@@ -8,50 +8,55 @@ use ozone_common::Error;
 use ozone_common::config::{ByteSize, TimeSpan};
 use serde::{Deserialize, Serialize};
 
-/// LIMIT: time for one message, if `fs.stall_timeout` is longer.
+/// LIMIT: maximum time to transfer one message, even if `fs.stall_timeout` is longer.
 pub(crate) const MESSAGE_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
-/// The section `fs`.
+/// The `fs` section of the settings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Where WebHDFS is served; port 0 = any free one.
+    /// Address of the WebHDFS endpoint. Port 0 picks a free port.
     pub bind: String,
-    /// Where `hdfs://` leads: Hadoop's RPC.
+    /// Address of the Hadoop RPC endpoint for `hdfs://` URLs.
     pub rpc_bind: String,
-    /// The same for `ofs://`, where `/` has all volumes.
+    /// Address of the Hadoop RPC endpoint for `ofs://` URLs, whose root directory contains all volumes.
     pub ofs_bind: String,
-    /// Where clients of both bring and fetch bytes.
+    /// Address on which `hdfs://` and `ofs://` clients read and write file data.
     pub data_bind: String,
-    /// Where metrics and health are served.
+    /// Address of the metrics and health endpoints.
     pub http_bind: String,
-    /// What `/` is: `/VOLUME/BUCKET`, a bucket that is made where it is absent, or `/` for all volumes. Whatever it is, `/.reserved/volumes` has them all.
+    /// The filesystem's root directory: either `/VOLUME/BUCKET`, a bucket that is created if it does not exist, or `/`
+    /// for all volumes. In both cases, `/.reserved/volumes` contains all volumes.
     pub root: String,
-    /// `data_bind` of further gateways, as clients reach them: they read there, and go on writing, where this one does not answer.
+    /// The `data_bind` addresses of other gateways, as clients reach them. If this gateway stops responding, clients
+    /// continue their reads and writes on those gateways.
     pub peer_gateways: Vec<String>,
-    /// The key-space manager's members.
+    /// Addresses of the OMs.
     pub om_addresses: Vec<String>,
-    /// The container manager's, which know how much room there is.
+    /// Addresses of the SCMs, which report the cluster's capacity and free space.
     pub scm_addresses: Vec<String>,
-    /// Connections served at once, for each port; more wait to be accepted.
+    /// Maximum number of concurrent connections per port. Further connections wait to be accepted.
     pub connections_max: usize,
-    /// Memory for the buffers of fast transfers; one open transfer is allowed per 96 KiB of it. Large requests and
-    /// answers of RPC have half as much, beside that.
+    /// Memory for the buffers of fast transfers. One open transfer is allowed per 96 KiB of it. Large RPC requests and
+    /// responses may use half as much again.
     pub memory_max: ByteSize,
-    /// Memory for what other gateways answered before it was durable, beside that. Where it is full their writes go on, but would not outlive them.
+    /// Additional memory for standby copies of data that other gateways acknowledged before it was durable. If this
+    /// memory is full, their writes continue but would not survive the loss of their gateway.
     pub standby_memory_max: ByteSize,
-    /// Memory for bytes that are read again and again, beside both; 0 = none are kept.
+    /// Additional memory for caching frequently read data. 0 disables the cache.
     pub cache_max: ByteSize,
-    /// How long a client may make no progress in a packet or a download. Calls and requests get a minute at most.
+    /// How long a client may make no progress within a packet or a download. For RPC calls and HTTP requests, the limit
+    /// is at most one minute.
     pub stall_timeout: TimeSpan,
-    /// How long an operation may take, not counting the transfer of bytes.
+    /// Timeout for an operation, not counting the transfer of file data.
     pub request_timeout: TimeSpan,
-    /// Whether clients that ask for a delegation token get one even without `security.enabled`.
+    /// Whether to issue delegation tokens to clients that request them even if `security.enabled` is false.
     pub always_issue_tokens: bool,
-    /// Sizes and times of the data path.
+    /// Buffer sizes and timeouts for reading and writing blocks.
     pub client: Tuning,
-    /// Whether connections are authenticated in full. Clients then need a delegation token, and may come from other machines.
-    #[serde(skip)] // `security.enabled`, which all roles share
+    /// Whether connections are fully authenticated. If true, clients need a delegation token and may connect from other
+    /// hosts.
+    #[serde(skip)] // Set from `security.enabled`, which all roles share.
     pub security_enabled: bool,
 }
 
@@ -81,45 +86,45 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Returns how long a client, which may not be authenticated yet, may take for one message.
+    /// Returns how long a client, which may not be authenticated yet, may take to transfer one message.
     pub(crate) fn message_timeout(&self) -> Duration {
         self.stall_timeout.duration().min(MESSAGE_TIMEOUT_MAX)
     }
 
-    /// Checks the settings as a whole.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// `InvalidArgument` that names the setting and what would be right.
+    /// `InvalidArgument`, with a message that names the setting and its valid values.
     pub fn validate(&self) -> Result<(), Error> {
         self.client.validate().map_err(|error| error.context("fs.client"))?;
         self.root()?;
         if self.om_addresses.is_empty() {
-            return Err(Error::invalid("fs.om_addresses: at least one address is needed"));
+            return Err(Error::invalid("fs.om_addresses: must contain at least one address"));
         }
         if self.connections_max == 0 {
-            return Err(Error::invalid("fs.connections_max: at least 1 is needed"));
+            return Err(Error::invalid("fs.connections_max: must be at least 1"));
         }
         if self.memory_max < ByteSize::mib(16) {
-            return Err(Error::invalid("fs.memory_max: at least 16MiB are needed, for one stream in each direction"));
+            return Err(Error::invalid("fs.memory_max: must be at least 16MiB, to fit one stream in each direction"));
         }
         for other in &self.peer_gateways {
             let port = other.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
             if port.is_none_or(|port| port == 0) {
-                return Err(Error::invalid(format!("fs.peer_gateways: `{other}` is not host:port")));
+                return Err(Error::invalid(format!("fs.peer_gateways: `{other}` is not a valid host:port address")));
             }
         }
         for (name, span) in [("stall_timeout", self.stall_timeout), ("request_timeout", self.request_timeout)] {
             if span < TimeSpan::secs(1) {
-                return Err(Error::invalid(format!("fs.{name}: at least 1s is needed")));
+                return Err(Error::invalid(format!("fs.{name}: must be at least 1s")));
             }
         }
         Ok(())
     }
 
-    /// What `/` is.
+    /// Parses the `root` setting.
     ///
     /// # Errors
-    /// `InvalidArgument`.
+    /// `InvalidArgument` if the setting is neither `/` nor a valid `/VOLUME/BUCKET`.
     pub fn root(&self) -> Result<Root, Error> {
         self.root.parse().map_err(|error: Error| error.context("fs.root"))
     }

@@ -1,4 +1,4 @@
-//! Puts a gateway together: listeners, status, the way to the cluster; and takes it down in order.
+//! Filesystem gateway startup and orderly shutdown: the listeners, the status server and the cluster client.
 
 use std::future::Future;
 use std::io;
@@ -21,7 +21,7 @@ use crate::config::Config;
 use crate::state::{Gateway, topology};
 use crate::{data, rpc, webhdfs};
 
-/// What block tokens' key is derived for.
+/// Label with which the key for HDFS block tokens is derived from the cluster secret.
 const TICKET_PURPOSE: &[u8] = b"ozone hdfs block token v1";
 
 /// A running gateway.
@@ -34,20 +34,20 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// Where WebHDFS is served.
+    /// Returns the address of the WebHDFS endpoint.
     pub const fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Where `hdfs://` leads.
+    /// Returns the address of the Hadoop RPC endpoint for `hdfs://` URLs.
     pub const fn rpc_address(&self) -> SocketAddr {
         self.rpc_address
     }
 
-    /// Returns when all has ended: after the token given to the start was cancelled.
+    /// Waits until the gateway has stopped. It stops when the token passed to [`start`] is cancelled.
     ///
     /// # Errors
-    /// None today; the form is that of every role.
+    /// Never fails. The signature matches that of the other roles.
     pub async fn join(self) -> Result<(), Error> {
         wait_for_shutdown(&self.shutdown, &self.tasks).await;
         self.gateway.fs.client().shutdown().await;
@@ -55,10 +55,10 @@ impl Handle {
     }
 }
 
-/// Starts a gateway of the cluster that `secret` belongs to. It needs no answer from the cluster to start.
+/// Starts a gateway for the cluster that `secret` belongs to. The cluster does not have to be reachable.
 ///
 /// # Errors
-/// Settings that are not valid; an address that cannot be bound.
+/// Fails if a setting is invalid or an address cannot be bound.
 pub async fn start(
     config: Config,
     secret: ClusterSecret,
@@ -97,11 +97,11 @@ pub async fn start(
     let refresh_topology = async move { topology::follow(&shared.topology, shared.fs.client()).await };
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(refresh_topology));
     tasks.spawn(health::serve(http, gateway.fs.client().clone(), shutdown.clone()));
-    tracing::info!(%address, %rpc_address, %data_address, "filesystem gateway serves");
+    tracing::info!(%address, %rpc_address, %data_address, "filesystem gateway started");
     Ok(Handle { address, rpc_address, tasks, shutdown, gateway })
 }
 
-/// Serves what comes to one port.
+/// Spawns a task that accepts connections on `listener` and runs `serve` for each of them.
 fn listen<F>(
     (tasks, gateway, shutdown): (&TaskTracker, &Arc<Gateway>, &CancellationToken),
     listener: TcpListener,
@@ -119,7 +119,7 @@ fn listen<F>(
             let serving = serve(stream, gateway.clone(), until.clone());
             async move {
                 if let Err(error) = serving.await {
-                    tracing::debug!(%error, server = name, "a connection ended");
+                    tracing::debug!(%error, server = name, "connection closed with an error");
                 }
             }
         };

@@ -1,7 +1,9 @@
-//! Logs of the requests for a bucket, written into another one (S3 User Guide, "Logging requests with server access logging").
+//! Server access logs, which record the requests to one bucket as objects in another bucket (S3 User Guide, "Logging
+//! requests with server access logging").
 //!
-//! Lines gather here and are written as objects every few minutes, as the bucket's owner. As at S3 that is done as well as can be: a gateway that is killed takes its last lines with it,
-//! and where the log cannot be written for long, lines are dropped and counted.
+//! The gateway buffers log lines and writes them as objects every few minutes, on behalf of the bucket's owner. As in
+//! S3, delivery is best effort: a gateway that is killed loses its buffered lines, and if the log cannot be written for
+//! a long time, new lines are dropped and counted.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -20,13 +22,13 @@ use tokio::sync::Notify;
 use crate::auth::Means;
 use crate::route::percent_decode;
 
-/// LIMIT: bytes of lines that wait, of all buckets.
+/// LIMIT: maximum size of the buffered lines of all buckets, in bytes.
 const WAITING_MAX: usize = 16 << 20;
-/// Lines of a bucket are written once they are so many bytes.
+/// Size in bytes at which a bucket's buffered lines are flushed early.
 const OBJECT_MAX: usize = 1 << 20;
 const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
 
-/// Parameters that let others repeat a request, or read what is encrypted by them.
+/// Query parameters that would let a reader of the log replay a request or decrypt an object.
 const SECRETS: [&str; 5] = [
     "signature",
     "x-amz-signature",
@@ -35,7 +37,7 @@ const SECRETS: [&str; 5] = [
     "x-amz-copy-source-server-side-encryption-customer-key",
 ];
 
-/// What a request asked for, as it came but for its secrets.
+/// Returns the request's URI with the values of secret parameters redacted.
 pub(crate) fn told_target(uri: &Uri) -> String {
     let text = uri.to_string();
     let Some((target, query)) = text.split_once('?') else { return text };
@@ -50,66 +52,66 @@ pub(crate) fn told_target(uri: &Uri) -> String {
     format!("{target}?{}", query.split('&').map(told).collect::<Vec<_>>().join("&"))
 }
 
-/// Lines of one bucket.
+/// The buffered log lines of one bucket.
 #[derive(Debug)]
 pub(crate) struct Batch {
-    /// The volume of both buckets.
+    /// The volume that contains both the source and the destination bucket.
     pub volume: Arc<str>,
-    /// The bucket that they tell of,
+    /// The source bucket, whose requests are logged.
     pub bucket: String,
-    /// whose it is,
+    /// The owner of the source bucket.
     pub owner: String,
-    /// and where they go.
+    /// The destination bucket and key format.
     pub to: om::Logging,
-    /// When the first was written.
+    /// The time of the first line, in milliseconds since the Unix epoch.
     pub begun_ms: u64,
-    /// Them.
+    /// The log lines, each ending in a newline.
     pub text: String,
 }
 
-/// What waits to be written.
+/// A buffer of log lines that have not been written yet.
 pub(crate) struct AccessLog {
-    /// By volume and name of the bucket.
+    /// The batches, keyed by `volume/bucket`.
     batches: Mutex<HashMap<String, Batch>>,
-    /// There is enough for an object.
+    /// Notified when a batch is large enough to be flushed.
     pub full: Notify,
     dropped: Counter,
 }
 
-/// A request and its answer.
+/// The fields of one log line, which describe a request and its response.
 pub(crate) struct Line<'a> {
     pub volume: &'a str,
     pub bucket: &'a str,
     pub owner: &'a str,
     pub time_ms: u64,
-    /// Where it came from.
+    /// The client's IP address.
     pub client: IpAddr,
-    /// Empty: nobody known.
+    /// The caller's user name, or empty if the caller is not authenticated.
     pub user: &'a str,
-    /// How the request says that.
+    /// How the request was signed.
     pub means: Means,
     pub id: &'a str,
-    /// By S3's name.
+    /// The S3 name of the operation.
     pub operation: &'a str,
-    /// As it stands in the path; empty where it is about the bucket.
+    /// The object key as it appears in the path, or empty for a bucket operation.
     pub key: &'a str,
-    /// Method, target and version.
+    /// The HTTP request line: method, URI and version.
     pub request: &'a str,
     pub status: u16,
-    /// Empty: none.
+    /// The S3 error code, or empty on success.
     pub error: &'a str,
-    /// Bytes of the answer's body.
+    /// The length of the response body in bytes, if known.
     pub sent: Option<u64>,
     pub millis: u64,
     pub headers: &'a Told,
 }
 
-/// Headers of a request that stand in its line.
+/// The request headers that appear in a log line: `Referer`, `User-Agent` and `Host`.
 #[derive(Default)]
 pub(crate) struct Told([Option<HeaderValue>; 3]);
 
 impl Told {
-    /// Takes them from a request.
+    /// Copies the logged headers from a request.
     pub fn read(headers: &HeaderMap) -> Self {
         Self([header::REFERER, header::USER_AGENT, header::HOST].map(|name| headers.get(name).cloned()))
     }
@@ -120,14 +122,14 @@ impl Told {
     }
 }
 
-/// Version of the signature, and where it is.
+/// Returns the log's "signature version" and "authentication type" fields.
 const fn authentication(means: Means) -> (&'static str, &'static str) {
     match means {
         Means::Nothing => ("-", "-"),
         Means::Header => ("SigV4", "AuthHeader"),
         Means::Url => ("SigV4", "QueryString"),
         Means::Url2 => ("SigV2", "QueryString"),
-        // S3 has no name for fields of a form.
+        // S3 defines no authentication type for POST forms.
         Means::Form => ("SigV4", "-"),
         Means::Form2 => ("SigV2", "-"),
     }
@@ -172,13 +174,13 @@ impl Line<'_> {
 }
 
 impl AccessLog {
-    /// An empty one.
+    /// Creates an empty buffer.
     pub fn new() -> Self {
         let dropped = counter!("ozone_s3g_access_log_lines_dropped_total");
         Self { batches: Mutex::default(), full: Notify::new(), dropped }
     }
 
-    /// Takes a line.
+    /// Appends a line to its bucket's batch, or drops the line if the buffer is full.
     pub fn record(&self, line: &Line<'_>, to: &om::Logging) {
         let mut batches = self.batches.lock();
         let waiting: usize = batches.values().map(|batch| batch.text.len()).sum();
@@ -199,12 +201,12 @@ impl AccessLog {
         }
     }
 
-    /// All that waits, to be written.
+    /// Removes and returns all batches, so that the caller can write them.
     pub fn take(&self) -> Vec<Batch> {
         self.batches.lock().drain().map(|(_, batch)| batch).collect()
     }
 
-    /// Takes back what could not be written: it is tried again with what comes.
+    /// Requeues a batch that could not be written, ahead of any lines that were recorded in the meantime.
     pub fn put_back(&self, batch: Batch) {
         let mut batches = self.batches.lock();
         let key = path(&batch.volume, &batch.bucket);
@@ -217,7 +219,7 @@ impl AccessLog {
 }
 
 impl Batch {
-    /// The key of its object; `random` tells those of one second apart.
+    /// Returns the key of the batch's log object. `random` distinguishes objects that are written in the same second.
     pub fn key(&self, now_ms: u64, region: &str, random: u64) -> Bytes {
         let om::Logging { prefix, partition, .. } = &self.to;
         let name = |ms: u64| {
@@ -227,7 +229,7 @@ impl Batch {
         };
         match partition {
             0 => format!("{prefix}{}", name(now_ms).1),
-            // By when the events were, or when they were written down.
+            // Partition by event time (1) or by delivery time (2).
             1 => [&**prefix, &name(self.begun_ms).0, &name(self.begun_ms).1].concat(),
             _ => [&**prefix, &name(now_ms).0, &name(now_ms).1].concat(),
         }

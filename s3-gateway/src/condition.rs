@@ -1,6 +1,7 @@
-//! Conditions on reads and on the source of copies (RFC 9110 §13; S3 User Guide, "Conditional requests").
+//! Conditional requests (RFC 9110 §13; S3 User Guide, "Conditional requests").
 //!
-//! Conditions on writes are judged by the OM at the moment of the change; here they are only read from the headers.
+//! The gateway evaluates the conditions on reads and on copy sources. For writes it only parses the conditions, because
+//! the OM evaluates them atomically with the write.
 
 use bytes::Bytes;
 use ozone_client::proto::om::v1 as om;
@@ -8,33 +9,33 @@ use ozone_client::proto::om::v1 as om;
 use crate::etag::ETag;
 use crate::time::parse_http_date;
 
-/// Conditions of a read, as text. Absent ones are `None`.
+/// The unparsed conditional headers of a read. Absent headers are `None`.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct ReadConditions<'a> {
-    /// `If-Match`.
+    /// The `If-Match` header.
     pub if_match: Option<&'a str>,
-    /// `If-None-Match`.
+    /// The `If-None-Match` header.
     pub if_none_match: Option<&'a str>,
-    /// `If-Modified-Since`.
+    /// The `If-Modified-Since` header.
     pub if_modified_since: Option<&'a str>,
-    /// `If-Unmodified-Since`.
+    /// The `If-Unmodified-Since` header.
     pub if_unmodified_since: Option<&'a str>,
 }
 
-/// What conditions say about an object.
+/// The result of evaluating read conditions against an object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
-    /// They hold.
+    /// All conditions are satisfied.
     Holds,
-    /// The client has the object already: 304 for reads, 412 for sources of copies.
+    /// The client already has the object. The status is 304 for a read and 412 for a copy source.
     NotModified,
-    /// 412. Names the header.
+    /// The condition in the named header failed. The status is 412.
     Failed(&'static str),
 }
 
 impl ReadConditions<'_> {
-    /// Judges them. An `If-Match` that holds outweighs `If-Unmodified-Since`, an `If-None-Match` outweighs `If-Modified-Since`.
-    /// Dates that are none are as if they were not there.
+    /// Evaluates the conditions. `If-Match` takes precedence over `If-Unmodified-Since`, and `If-None-Match` over
+    /// `If-Modified-Since`. Invalid dates are ignored.
     pub fn judge(&self, etag: &ETag, modified_ms: u64) -> Verdict {
         let modified = modified_ms / 1000 * 1000;
         let date = |text: Option<&str>| text.and_then(|text| parse_http_date(text.as_bytes()));
@@ -55,7 +56,8 @@ impl ReadConditions<'_> {
     }
 }
 
-/// Whether a range is one of the object that the client has a part of (`If-Range`, RFC 9110 §13.1.5); else it needs the whole.
+/// Returns whether `If-Range` is absent or matches the object (RFC 9110 §13.1.5). If not, the client's partial copy is
+/// outdated and the client needs the whole object.
 pub(crate) fn range_fits(if_range: Option<&str>, etag: &ETag, modified_ms: u64) -> bool {
     let Some(text) = if_range.map(str::trim) else { return true };
     match parse_http_date(text.as_bytes()) {
@@ -64,7 +66,8 @@ pub(crate) fn range_fits(if_range: Option<&str>, etag: &ETag, modified_ms: u64) 
     }
 }
 
-/// Whether a list of entity tags names this one. Weak tags compare as strong ones: S3 has none of its own.
+/// Returns whether a list of entity tags matches `etag`. Weak tags are compared like strong ones, because S3 never
+/// generates weak tags.
 fn names(tags: &str, etag: &ETag) -> bool {
     tags.split(',').map(str::trim).any(|tag| {
         let tag = tag.strip_prefix("W/").unwrap_or(tag);
@@ -72,15 +75,15 @@ fn names(tags: &str, etag: &ETag) -> bool {
     })
 }
 
-/// A condition on a write that S3 does not serve. Names the header.
+/// A write condition that S3 does not support. Contains the name of the header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct NotServed(pub &'static str);
 
-/// Conditions of a write: `If-Match` and `If-None-Match`, each with one tag or `*`. S3 documents no more than `If-None-Match: *` and `If-Match` with a tag; the others are
-/// served as HTTP has them.
+/// Parses the conditions of a write: `If-Match` and `If-None-Match`, each with one tag or `*`. S3 documents only
+/// `If-None-Match: *` and `If-Match` with a tag. The other forms follow the HTTP specification.
 ///
 /// # Errors
-/// [`NotServed`] for lists of tags.
+/// [`UnsupportedCondition`] if a header contains a list of tags.
 pub(crate) fn write_conditions(
     if_match: Option<&str>,
     if_none_match: Option<&str>,
@@ -99,7 +102,7 @@ pub(crate) fn write_conditions(
         None => {}
         Some("*") => conditions.if_absent = true,
         Some(tags) if tags.contains(',') => return Err(NotServed("If-None-Match")),
-        // What is no MD5 is no tag of an object that was written over S3.
+        // A tag that is not an MD5 cannot match an object that was written through S3.
         Some(tag) => {
             if let Some(ETag::Md5 { md5, parts }) = ETag::parse(tag) {
                 (conditions.unless_md5, conditions.unless_parts) = (Bytes::copy_from_slice(&md5), parts);
@@ -109,7 +112,8 @@ pub(crate) fn write_conditions(
     Ok(Some(conditions))
 }
 
-/// The condition that a key has a tag. What is no tag of ours is no key's, which the OM has to say: it knows whether there is a key at all.
+/// Returns the condition that an object has the given ETag. A malformed tag becomes a condition that never matches. The
+/// OM must still evaluate it, because the error depends on whether the object exists.
 pub(crate) fn must_match(tag: &str) -> om::Conditions {
     const NO_ETAG: ETag = ETag::Md5 { md5: [0; 16], parts: u32::MAX };
     ETag::parse(tag).unwrap_or(NO_ETAG).must_match()
@@ -170,7 +174,7 @@ mod tests {
             (None, None, None, Some(SAME), holds),
             (None, None, None, Some(AFTER), holds),
             (None, None, None, Some("tomorrow"), holds),
-            // The pairs that S3 documents.
+            // The combinations that S3 documents.
             (Some(ours), None, None, Some(BEFORE), holds),
             (Some(other), None, None, Some(AFTER), failed("If-Match")),
             (None, Some(ours), Some(BEFORE), None, not_modified),
@@ -197,10 +201,18 @@ mod tests {
         let by_tag = write_conditions(Some(tag), None).unwrap().unwrap();
         assert_eq!((by_tag.if_match_md5.as_ref(), by_tag.if_match_parts), ([0xab; 16].as_slice(), 2));
         let nonsense = write_conditions(Some("badetag"), None).unwrap().unwrap();
-        assert_eq!((nonsense.if_match_md5.len(), nonsense.if_match_parts), (16, u32::MAX), "matches no key");
+        assert_eq!(
+            (nonsense.if_match_md5.len(), nonsense.if_match_parts),
+            (16, u32::MAX),
+            "a malformed tag must match no object"
+        );
         let unless = write_conditions(None, Some(tag)).unwrap().unwrap();
         assert_eq!((unless.unless_md5.as_ref(), unless.unless_parts), ([0xab; 16].as_slice(), 2));
-        assert_eq!(write_conditions(None, Some("badetag")), Ok(Some(om::Conditions::default())), "no key has it");
+        assert_eq!(
+            write_conditions(None, Some("badetag")),
+            Ok(Some(om::Conditions::default())),
+            "a malformed tag must exclude no object"
+        );
         let never = write_conditions(Some("*"), Some("*")).unwrap().unwrap();
         assert!(never.if_present && never.if_absent);
         assert_eq!(write_conditions(None, Some("\"a\", \"b\"")), Err(NotServed("If-None-Match")));

@@ -1,4 +1,4 @@
-//! Settings of the gateway; the default is a working development node.
+//! S3 gateway settings. The defaults run a working development node.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,93 +12,100 @@ use serde::{Deserialize, Serialize};
 use crate::object_meta::{STANDARD, STORAGE_CLASSES};
 use crate::sts::is_place;
 
-/// The section `s3`.
+/// The `s3` section of the settings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Whether S3 is served without TLS.
+    /// Whether to serve S3 over plain HTTP, without TLS.
     pub plain: bool,
-    /// Where it is, then; port 0 = any free one.
+    /// Address of the plain HTTP endpoint. Port 0 picks a free port.
     pub bind: String,
-    /// Where S3 is served over TLS, where a certificate is named.
+    /// Address of the HTTPS endpoint. Used only if `tls_certificate` is set.
     pub tls_bind: String,
-    /// The certificate, PEM, and those that vouch for it below. What the files hold may change at any time: it is read again within seconds.
+    /// PEM file with the server's certificate, followed by its intermediate certificates. The certificate and key files
+    /// can be replaced at any time, and are reloaded within seconds.
     pub tls_certificate: Option<PathBuf>,
-    /// Its private key, PEM.
+    /// PEM file with the certificate's private key.
     pub tls_key: Option<PathBuf>,
-    /// Where metrics and health are served.
+    /// Address of the metrics and health endpoints.
     pub http_bind: String,
-    /// Domains of virtual-host addressing: `Host: BUCKET.DOMAIN` is the bucket. Path style works in any case.
+    /// Domains for virtual-hosted-style requests, in which `Host: BUCKET.DOMAIN` selects the bucket. Path-style
+    /// requests always work.
     pub domains: Vec<String>,
-    /// Below these, `BUCKET.domain` is the bucket's website.
+    /// Domains for static website hosting. `BUCKET.DOMAIN` serves the bucket's website.
     pub website_domains: Vec<String>,
-    /// The region that clients must sign for.
+    /// The region that clients must use in their signatures.
     pub region: String,
-    /// Whose the objects of new buckets are, where CreateBucket does not say: `BucketOwnerEnforced`, which is S3's, has no ACLs; with `BucketOwnerPreferred` and `ObjectWriter` they
-    /// count.
+    /// Object ownership of new buckets if CreateBucket does not specify it. `BucketOwnerEnforced`, the default in S3,
+    /// disables ACLs. `BucketOwnerPreferred` and `ObjectWriter` enable them.
     pub object_ownership: ObjectOwnership,
-    /// Whether new buckets block public access, as S3's do, until their owner takes the block away.
+    /// Whether new buckets block public access, as in S3, until their owner removes the block.
     pub block_public_access: bool,
-    /// The key-space manager's members.
+    /// Addresses of the OMs.
     pub om_addresses: Vec<String>,
-    /// Connections served at once, with TLS and without; more wait to be accepted.
+    /// Maximum number of concurrent connections per endpoint (HTTP and HTTPS). Further connections wait to be accepted.
     pub connections_max: usize,
-    /// Requests worked on at once, not counting those of which only the answer's body is still to go out; more are told to slow down.
+    /// Maximum number of concurrent requests, not counting requests that are only sending their response body. Further
+    /// requests fail with `SlowDown`.
     pub requests_max: usize,
-    /// Memory for the buffers of fast transfers and of short requests. One open transfer is allowed per 96 KiB of it.
+    /// Memory for the buffers of fast transfers and short requests. One open transfer is allowed per 96 KiB of it.
     pub memory_max: ByteSize,
-    /// How long a request waits for its part of that memory before it is told to slow down.
+    /// How long a request waits for buffer memory before it fails with `SlowDown`.
     pub memory_wait: TimeSpan,
-    /// How long a connection may be idle, or take for TLS's handshake or to send a request's head.
+    /// How long a connection may be idle, or may take to complete the TLS handshake or to send a request's headers.
     pub head_timeout: TimeSpan,
-    /// How long a client may be silent in the middle of a body, or not take what is sent to it.
+    /// How long a client may make no progress while it sends a request body or receives a response.
     pub body_timeout: TimeSpan,
-    /// How long an operation may take, not counting the transfer of its body.
+    /// Timeout for an operation, not counting the transfer of its body.
     pub request_timeout: TimeSpan,
-    /// How long a secret is taken as known, hence how long one that was revoked still works.
+    /// How long secret keys are cached. A revoked key keeps working for up to this long.
     pub secret_cache_ttl: TimeSpan,
-    /// Where the keys of SSE-KMS are: `file:/PATH` of a key file, or `http://HOST:PORT/kms` of a KMS that speaks Hadoop's protocol; empty: nowhere.
+    /// Source of the SSE-KMS master keys: `file:/PATH` for a key file, or `http://HOST:PORT/kms` for a
+    /// Hadoop-compatible KMS. If empty, SSE-KMS is disabled.
     pub kms: String,
-    /// Whether keys of SSE-C may come without TLS from other hosts, which S3 refuses: whoever sees the traffic could read them. For gateways behind a proxy that speaks TLS.
+    /// Whether to accept SSE-C keys from other hosts without TLS. S3 rejects such requests, because an eavesdropper
+    /// could read the keys. Enable this for a gateway behind a proxy that terminates TLS.
     pub plain_customer_keys: bool,
-    /// How objects of a storage class are kept, such as `STANDARD_IA = "EC/rs-6-3-1024k@HDD"`. `STANDARD`, and classes that are not named, are kept as their bucket says.
+    /// Replication for each storage class, such as `STANDARD_IA = "EC/rs-6-3-1024k@HDD"`. `STANDARD` and unlisted
+    /// classes use the bucket's replication.
     pub storage_classes: BTreeMap<String, String>,
-    /// How long requests under way may take to end when the gateway stops.
+    /// How long in-flight requests may take to finish when the gateway shuts down.
     pub drain_timeout: TimeSpan,
-    /// An identity provider that vouches for people the cluster does not know.
+    /// An OpenID Connect provider that authenticates external users, for `AssumeRoleWithWebIdentity`.
     pub oidc: Oidc,
-    /// Sizes and times of the data path.
+    /// Buffer sizes and timeouts for reading and writing blocks.
     pub client: Tuning,
-    /// Whether connections are authenticated in full; without it only loopback addresses are bound.
-    #[serde(skip)] // `security.enabled`, which all roles share
+    /// Whether connections are fully authenticated. If false, the gateway binds only to loopback addresses.
+    #[serde(skip)] // Set from `security.enabled`, which all roles share.
     pub security_enabled: bool,
 }
 
-/// Whose objects are.
+/// Determines which user owns a bucket's objects.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ObjectOwnership {
-    /// The bucket owner's.
+    /// The bucket owner owns every object, and ACLs are disabled.
     #[default]
     BucketOwnerEnforced,
-    /// The writer's, unless they leave it to the bucket's owner.
+    /// The writer owns an object, unless it uploads the object with the `bucket-owner-full-control` ACL.
     BucketOwnerPreferred,
-    /// The writer's.
+    /// The writer owns an object.
     ObjectWriter,
 }
 
-/// An identity provider (OpenID Connect), for `AssumeRoleWithWebIdentity`.
+/// Settings of the OpenID Connect identity provider for `AssumeRoleWithWebIdentity`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Oidc {
-    /// As its tokens name it (`iss`), such as `https://idp.example`; empty: there is none.
+    /// The issuer that tokens must name in their `iss` claim, such as `https://idp.example`. If empty, OpenID Connect
+    /// is disabled.
     pub issuer: String,
-    /// For whom its tokens must be (`aud`).
+    /// The audience that tokens must name in their `aud` claim.
     pub client_id: String,
-    /// Where its public keys are, a JWKS: `file:/PATH` or a URL.
+    /// Location of the provider's public keys in JWKS format: `file:/PATH` or an HTTP(S) URL.
     pub keys: String,
-    /// Which claim is the user's name. Here they are called `oidc:NAME`,
+    /// The claim that contains the user name. In O3, the user is called `oidc:NAME`.
     pub user_claim: String,
-    /// and the groups that this one names likewise.
+    /// The claim that contains the user's groups. In O3, each group is called `oidc:NAME`.
     pub groups_claim: String,
 }
 
@@ -115,7 +122,7 @@ impl Default for Oidc {
 }
 
 impl Oidc {
-    /// Whether there is one.
+    /// Returns whether an identity provider is configured.
     pub const fn is_set(&self) -> bool {
         !self.issuer.is_empty()
     }
@@ -156,25 +163,26 @@ impl Default for Config {
 }
 
 impl Config {
-    /// How objects of a storage class are kept; `None`: as their bucket says.
+    /// Returns the replication configured for a storage class, or `None` if the bucket's replication applies.
     ///
     /// # Errors
-    /// `InvalidArgument` where that is no replication; [`Config::validate`] says so before.
+    /// `InvalidArgument` if the configured value is not a valid replication. [`Config::validate`] detects this at
+    /// startup.
     pub(crate) fn storage_class(&self, class: &str) -> Result<Option<Replication>, Error> {
         self.storage_classes.get(class).map(|text| Replication::asked(text)).transpose()
     }
 
-    /// Checks the settings as a whole.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// `InvalidArgument` that names the setting and what would be right.
+    /// `InvalidArgument`, with a message that names the setting and its valid values.
     pub fn validate(&self) -> Result<(), Error> {
         self.client.validate().map_err(|error| error.context("s3.client"))?;
         if self.om_addresses.is_empty() {
-            return Err(Error::invalid("s3.om_addresses: at least one address is needed"));
+            return Err(Error::invalid("s3.om_addresses: must contain at least one address"));
         }
         if self.region.is_empty() || !self.region.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') {
-            return Err(Error::invalid("s3.region: letters, digits and `-` are needed, such as `us-east-1`"));
+            return Err(Error::invalid("s3.region: must consist of letters, digits and `-`, such as `us-east-1`"));
         }
         for domain in self.domains.iter().chain(&self.website_domains) {
             let label = |label: &str| {
@@ -182,7 +190,7 @@ impl Config {
             };
             if !domain.split('.').all(label) {
                 return Err(Error::invalid(format!(
-                    "s3.domains: `{domain}` is no domain in lower case without a port"
+                    "s3.domains: `{domain}` must be a lowercase domain name without a port"
                 )));
             }
         }
@@ -190,30 +198,30 @@ impl Config {
             if class == STANDARD || !STORAGE_CLASSES.contains(&class.as_str()) {
                 let classes =
                     STORAGE_CLASSES.into_iter().filter(|class| *class != STANDARD).collect::<Vec<_>>().join(", ");
-                return Err(Error::invalid(format!("s3.storage_classes: `{class}` is none of {classes}")));
+                return Err(Error::invalid(format!("s3.storage_classes: `{class}` must be one of {classes}")));
             }
             self.storage_class(class).map_err(|error| error.context(format!("s3.storage_classes.{class}")))?;
         }
         if self.tls_certificate.is_some() != self.tls_key.is_some() {
-            return Err(Error::invalid("s3.tls_certificate and s3.tls_key: each needs the other"));
+            return Err(Error::invalid("s3.tls_certificate and s3.tls_key must be set together"));
         }
         if !self.plain && self.tls_certificate.is_none() {
-            return Err(Error::invalid(
-                "s3.plain: without it a certificate is needed (s3.tls_certificate, s3.tls_key)",
-            ));
+            return Err(Error::invalid("s3.plain: can be false only if s3.tls_certificate and s3.tls_key are set"));
         }
         for (name, most) in [("connections_max", self.connections_max), ("requests_max", self.requests_max)] {
             if most == 0 {
-                return Err(Error::invalid(format!("s3.{name}: at least 1 is needed")));
+                return Err(Error::invalid(format!("s3.{name}: must be at least 1")));
             }
         }
         if self.oidc.is_set() && (self.oidc.client_id.is_empty() || !is_place(&self.oidc.keys)) {
             return Err(Error::invalid(
-                "s3.oidc: with an issuer, client_id is needed, and keys as `file:/PATH` or a URL of HTTP",
+                "s3.oidc: if issuer is set, client_id must be set and keys must be `file:/PATH` or an HTTP(S) URL",
             ));
         }
         if self.memory_max < ByteSize::mib(16) {
-            return Err(Error::invalid("s3.memory_max: at least 16MiB are needed, the body of one large object"));
+            return Err(Error::invalid(
+                "s3.memory_max: must be at least 16MiB, to fit the buffers of one large object",
+            ));
         }
         for (name, span) in [
             ("head_timeout", self.head_timeout),
@@ -221,7 +229,7 @@ impl Config {
             ("request_timeout", self.request_timeout),
         ] {
             if span < TimeSpan::secs(1) {
-                return Err(Error::invalid(format!("s3.{name}: at least 1s is needed")));
+                return Err(Error::invalid(format!("s3.{name}: must be at least 1s")));
             }
         }
         Ok(())

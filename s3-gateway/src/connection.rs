@@ -1,10 +1,11 @@
-//! Connections: taken up to a bound, each served request by request until client or gateway ends it.
+//! Accepts connections up to a limit, and serves each one until the client or the gateway closes it.
 //!
 //! ```text
-//!   plain ──▶ its first bytes ──┬─▶ HTTP/1.1 ──┐
+//!   plain ──▶ detect preface ───┬─▶ HTTP/1.1 ──┐
 //!   TLS ────▶ handshake, ALPN ──┴─▶ HTTP/2 ────┴─▶ exchange
 //! ```
-//! What a connection can hold up is bounded: a handshake, a head, a silence in a body, bytes that nobody takes, the gateway's end each have a time.
+//! A client cannot hold a connection indefinitely: there are timeouts for the TLS handshake, the request headers, a
+//! stalled request body, an unread response and the gateway's shutdown.
 
 use std::convert::Infallible;
 use std::io::{self, Cursor};
@@ -32,10 +33,11 @@ use crate::http2::{self, Streams, Watched};
 use crate::op::Backend;
 use crate::tls::{Certificate, HTTP_2};
 
-/// Most bytes of a request's head, and of one read of a body.
+/// Maximum size in bytes of a request's headers, and of a single read of a body.
 const BUFFER_MAX: usize = 256 << 10;
 
-/// Takes connections until `shutdown`, then waits for those that are there. They are plain where there is no certificate.
+/// Accepts connections until `shutdown` is cancelled, then waits for the open ones to close. Uses TLS if `certificate`
+/// is given.
 pub(crate) async fn accept<B: Backend>(
     listener: TcpListener,
     certificate: Option<Arc<Certificate>>,
@@ -50,7 +52,7 @@ pub(crate) async fn accept<B: Backend>(
         async move {
             gateway.metrics.connections.increment(1);
             if let Err(error) = serve(stream, certificate, gateway.clone(), shutdown).await {
-                tracing::debug!(error, "a connection ended");
+                tracing::debug!(error, "connection closed with an error");
             }
             gateway.metrics.connections.decrement(1);
         }
@@ -60,23 +62,23 @@ pub(crate) async fn accept<B: Backend>(
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// Who is at the other end of a connection, and whether others can read along.
+/// The client's end of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Peer {
-    /// Its address.
+    /// The client's IP address.
     pub client: IpAddr,
-    /// Whether the connection is one of TLS.
+    /// Whether the connection uses TLS.
     pub secure: bool,
 }
 
 impl Peer {
-    /// Of URLs that lead it back here.
+    /// Returns the connection's URL scheme.
     pub const fn scheme(self) -> &'static str {
         if self.secure { "https" } else { "http" }
     }
 }
 
-/// What requests come over and answers go.
+/// An established connection whose HTTP version is known.
 struct Link {
     stream: TokioIo<Box<dyn Stream>>,
     peer: Peer,
@@ -84,11 +86,11 @@ struct Link {
     pacing: Arc<Pacing>,
 }
 
-/// Bytes in both directions, however they come.
+/// A bidirectional byte stream, with or without TLS.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// Serves one connection until the client or the gateway ends it.
+/// Serves one connection until the client or the gateway closes it.
 async fn serve<B: Backend>(
     stream: TcpStream,
     certificate: Option<Arc<Certificate>>,
@@ -96,7 +98,7 @@ async fn serve<B: Backend>(
     shutdown: CancellationToken,
 ) -> Result<(), Failure> {
     ozone_rpc::socket::tune(&stream)?;
-    // Boxed, here and below: a connection that idles does not keep the room of what came before, nor that of what may come.
+    // The futures here and below are boxed, so that an idle connection holds no memory for earlier or later stages.
     let begun = Box::pin(begin(stream, certificate, &gateway));
     let begun = timeout(gateway.config.head_timeout.duration(), begun);
     let Some(begun) = shutdown.run_until_cancelled(begun).await else { return Ok(()) };
@@ -107,7 +109,8 @@ async fn serve<B: Backend>(
     }
 }
 
-/// Finds out what a client speaks. Until it has said something, a connection costs little more than its socket.
+/// Performs the TLS handshake, if any, and detects the HTTP version. Until the client sends data, the connection costs
+/// little more than its socket.
 async fn begin<B: Backend>(
     stream: TcpStream,
     certificate: Option<Arc<Certificate>>,
@@ -132,9 +135,10 @@ async fn begin<B: Backend>(
     Ok(Link { stream: TokioIo::new(stream), peer, http_2, pacing })
 }
 
-/// As many bytes as tell whether the client speaks HTTP/2 without having been asked.
+/// Reads just enough bytes to detect the preface of a client that uses HTTP/2 with prior knowledge.
 async fn first_bytes(read: &mut OwnedReadHalf) -> io::Result<Vec<u8>> {
-    // Mostly a look tells. A head that reaches hyper in two parts doubles its buffer for good: 8 KiB a connection.
+    // Peeking is usually enough, and avoids splitting the request headers. If they reach hyper in two parts, hyper
+    // permanently doubles its buffer, which costs 8 KiB per connection.
     let mut seen = [0; 4];
     let count = read.peek(&mut seen).await?;
     if !http2::PREFACE.starts_with(&seen[..count]) {
@@ -199,11 +203,12 @@ async fn serve_http2<B: Backend>(
     tokio::select! {
         ended = run(connection, stop, hyper::server::conn::http2::Connection::graceful_shutdown, drain_timeout) => ended,
         never = streams.shrink_stalled() => match never {},
-        () = streams.stalled(body_timeout) => Err("the client leaves an answer alone".into()),
+        () = streams.stalled(body_timeout) => Err("timeout: the client stopped reading a response".into()),
     }
 }
 
-/// Runs a connection to its end. From `stop` on it takes no further requests, and those under way have `drain_timeout` to end.
+/// Drives a connection until it closes. After `stop` completes, the connection accepts no new requests, and in-flight
+/// requests have `drain_timeout` to finish.
 async fn run<C: Future<Output = hyper::Result<()>>>(
     mut connection: Pin<Box<C>>,
     stop: impl Future<Output = ()>,
@@ -220,7 +225,7 @@ async fn run<C: Future<Output = hyper::Result<()>>>(
         Err(_) => {
             static WARNINGS: RateLimit = RateLimit::every_ms(10_000);
             if let Some(held_back) = WARNINGS.pass() {
-                tracing::warn!(held_back, "what is under way on a connection does not end in time and is cut off");
+                tracing::warn!(held_back, "closing a connection whose requests did not finish within s3.drain_timeout");
             }
             Ok(())
         }

@@ -1,4 +1,4 @@
-//! Whole connections: bytes in, bytes out, over a twin of the cluster.
+//! Tests that send raw HTTP/1.1 over TCP to a gateway with a fake backend.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// A gateway with the bucket `bucket`.
+    /// Starts a gateway and creates a bucket named `bucket`.
     pub async fn start(change: impl FnOnce(&mut Config)) -> Self {
         let mut config = Config::default();
         change(&mut config);
@@ -64,11 +64,11 @@ impl Server {
 
     pub async fn stop(self) {
         self.shutdown.cancel();
-        timeout(LIMIT, self.accepting).await.expect("the server ends").unwrap();
+        timeout(LIMIT, self.accepting).await.expect("the server should stop").unwrap();
     }
 }
 
-/// A request to be, signed when it is written.
+/// A request builder. The request is signed when it is serialized.
 #[derive(Clone)]
 pub(crate) struct Call {
     pub method: &'static str,
@@ -164,7 +164,7 @@ impl Client {
         Self { stream: Box::new(stream), buffer: Vec::new() }
     }
 
-    /// What came and was not asked for yet.
+    /// Returns the bytes that were received but not yet consumed.
     pub fn received(&self) -> &[u8] {
         &self.buffer
     }
@@ -173,9 +173,13 @@ impl Client {
         self.stream.write_all(bytes).await.unwrap();
     }
 
-    /// More bytes; false at the end.
+    /// Reads more bytes into the buffer. Returns false at the end of the stream.
     async fn more(&mut self) -> bool {
-        timeout(LIMIT, self.stream.read_buf(&mut self.buffer)).await.expect("an answer in time").unwrap_or(0) > 0
+        timeout(LIMIT, self.stream.read_buf(&mut self.buffer))
+            .await
+            .expect("the server should respond in time")
+            .unwrap_or(0)
+            > 0
     }
 
     pub async fn head(&mut self) -> Option<String> {
@@ -196,7 +200,7 @@ impl Client {
         let length = answer.header("content-length").map_or(0, |length| length.parse().unwrap());
         if !head_only {
             while self.buffer.len() < length {
-                assert!(self.more().await, "the body is cut: {answer:?}");
+                assert!(self.more().await, "the body is truncated: {answer:?}");
             }
             answer.body = self.buffer.drain(..length).collect();
         }
@@ -204,7 +208,7 @@ impl Client {
     }
 
     pub async fn answer(&mut self) -> Answer {
-        self.answer_to(false).await.expect("an answer")
+        self.answer_to(false).await.expect("the server should send a response")
     }
 
     pub async fn ask(&mut self, bytes: &[u8]) -> Answer {
@@ -230,7 +234,7 @@ async fn requests_follow_each_other_on_one_connection() {
     assert_eq!((got.status, got.text()), (200, "hello"));
     assert_ne!(got.header("x-amz-request-id"), put.header("x-amz-request-id"));
 
-    // All at once, before any answer.
+    // Pipeline the requests: send all of them before reading any response.
     let calls = [
         call("PUT", "/bucket/b").body("second"),
         call("GET", "/bucket/b"),
@@ -262,7 +266,7 @@ async fn pages_of_other_origins_see_what_the_bucket_lets_them() {
     let allowed = |answer: &Answer| answer.header("access-control-allow-origin").map(str::to_owned);
     let yes = Some("https://a.example".to_owned());
     let answer = client.ask(full.as_bytes()).await;
-    assert_eq!((answer.status, allowed(&answer)), (200, yes.clone()), "at once where it was set");
+    assert_eq!((answer.status, allowed(&answer)), (200, yes.clone()), "new rules should apply at once on this gateway");
     for (headers, status, code) in [
         ("", 400, "BadRequest"),
         (origin, 400, "BadRequest"),
@@ -279,11 +283,11 @@ async fn pages_of_other_origins_see_what_the_bucket_lets_them() {
         answer.check(403, "AccessForbidden");
     }
 
-    // The page sees refusals too, whoever refuses.
+    // Error responses carry CORS headers too, whichever stage rejects the request.
     for (call, status) in [(call("GET", "/bucket?location"), 200), (call("GET", "/bucket/absent"), 404)] {
         let answer = client.ask(&call.clone().header("origin", "https://a.example").bytes()).await;
         assert_eq!((answer.status, allowed(&answer)), (status, yes.clone()));
-        assert_eq!(allowed(&client.ask(&call.bytes()).await), None, "no page asks");
+        assert_eq!(allowed(&client.ask(&call.bytes()).await), None, "the request has no Origin header");
     }
     let unsigned = client.ask(format!("GET /bucket HTTP/1.1\r\nhost: localhost\r\n{origin}\r\n").as_bytes()).await;
     unsigned.check(403, "AccessDenied");
@@ -308,7 +312,7 @@ async fn browsers_see_a_bucket_as_a_website() {
     assert_eq!(client.ask(&call("PUT", "/bucket?website").body(site).bytes()).await.status, 200);
     let moved = client.ask(ask("/old/a").as_bytes()).await;
     assert_eq!((moved.status, moved.header("location")), (301, Some("/new/a")));
-    // Nobody said that everybody may see it.
+    // The bucket does not allow public reads.
     let page = client.ask(ask("/").as_bytes()).await;
     assert_eq!((page.status, page.header("content-type")), (403, Some("text/html; charset=utf-8")));
     server.stop().await;
@@ -328,7 +332,7 @@ async fn errors_tell_where_and_what() {
 
     client.send(&call("HEAD", "/bucket/none").bytes()).await;
     let head = client.answer_to(true).await.unwrap();
-    assert_eq!((head.status, client.buffer.len()), (404, 0), "no body");
+    assert_eq!((head.status, client.buffer.len()), (404, 0), "a response to HEAD must have no body");
 
     client.ask(&call("GET", "/?x").bytes()).await.check(501, "NotImplemented");
     client.ask(&call("DELETE", "/bucket?replication").bytes()).await.check(501, "NotImplemented");
@@ -358,7 +362,8 @@ async fn heads_have_bounds_in_lines_and_in_bytes() {
     let server = Server::start(|_| ()).await;
     let many =
         |count: usize| format!("GET /bucket HTTP/1.1\r\nhost: localhost\r\n{}\r\n", "x: y\r\n".repeat(count - 1));
-    // No byte beyond the bound: unread bytes would reset the connection before its answer is seen.
+    // Send exactly the limit. Bytes that the server leaves unread would reset the connection before the client sees the
+    // response.
     let endless = |start: &str| format!("{start}{}", "x".repeat((256 << 10) - start.len()));
     for head in [many(101), endless("GET /bucket HTTP/1.1\r\nx: "), endless("GET /")] {
         let mut client = server.connect().await;
@@ -385,7 +390,7 @@ async fn virtual_hosts_are_buckets() {
 async fn the_host_that_is_signed_is_the_one_that_counts() {
     let server = Server::start(|_| ()).await;
     let mut client = server.connect().await;
-    // The signature holds the path and `Host`, not the authority of a target in absolute form (RFC 9112 §3.2.2).
+    // The signature covers the path and `Host`, but not the authority of an absolute-form target (RFC 9112 §3.2.2).
     let absolute = |authority: &str, call: Call| {
         let text = String::from_utf8(call.bytes()).unwrap();
         text.replacen(" /", &format!(" http://{authority}/"), 1).into_bytes()
@@ -411,7 +416,7 @@ async fn who_waits_for_continue_is_refused_before_it() {
     let server = Server::start(|_| ()).await;
     let mut client = server.connect().await;
     let put = call("PUT", "/bucket/k").body("hello").header("expect", "100-continue");
-    // What comes next may be the body or another request: neither is taken for the other.
+    // The next bytes could be the body or another request. The server must not mistake one for the other.
     let refused = client.ask(&[put.wrong_head(), call("HEAD", "/bucket").bytes()].concat()).await;
     refused.check(403, "SignatureDoesNotMatch");
     assert_eq!(refused.header("connection"), Some("close"));
@@ -433,7 +438,7 @@ async fn a_refusal_is_seen_in_the_middle_of_a_body() {
     client.send(&put.wrong_head()).await;
     client.send(&body).await;
     client.answer().await.check(403, "SignatureDoesNotMatch");
-    // The rest was read, so the connection is of use.
+    // The server drained the body, so the connection is still usable.
     assert_eq!(client.ask(&call("HEAD", "/bucket").bytes()).await.status, 200);
     server.stop().await;
 }
@@ -489,7 +494,7 @@ async fn nothing_is_stored_of_a_body_that_is_not_what_it_says() {
         answer.check(if code == "SignatureDoesNotMatch" { 403 } else { 400 }, code);
         assert!(!server.has("t"), "{code}");
     }
-    // A connection that breaks in the middle.
+    // The connection closes in the middle of the body.
     let mut client = server.connect().await;
     client.send(&[plain.head(), b"hello".to_vec()].concat()).await;
     drop(client);
@@ -533,26 +538,26 @@ async fn clients_that_keep_silent_are_not_waited_for() {
     let begun = Instant::now();
     let mut client = server.connect().await;
     client.send(b"GET / HTTP/1.1\r\nhost:").await;
-    assert!(client.is_closed().await, "in the middle of a head");
+    assert!(client.is_closed().await, "the client stalled within the request headers");
     let mut client = server.connect().await;
     assert_eq!(client.ask(&call("HEAD", "/bucket").bytes()).await.status, 200);
-    assert!(client.is_closed().await, "between requests");
+    assert!(client.is_closed().await, "the client was idle between requests");
     let mut client = server.connect().await;
     let put = call("PUT", "/bucket/k").body("hello");
     client.send(&[put.head(), b"hel".to_vec()].concat()).await;
     client.answer().await.check(400, "RequestTimeout");
     assert!(!server.has("k"));
 
-    // A document that is never silent for long, and never done.
+    // The client trickles a document: it never pauses for long, but never finishes.
     let mut client = server.connect().await;
     let put = call("PUT", "/bucket?tagging").body("x".repeat(10_000));
     client.send(&put.head()).await;
     while client.stream.write_all(b"x").await.is_ok() {
-        assert!(begun.elapsed() < LIMIT, "it holds its place for as long as it likes");
+        assert!(begun.elapsed() < LIMIT, "a trickling client must not hold its request permit forever");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 
-    // One who takes nothing of what it asked for: more than the buffers of both sides hold.
+    // The client does not read a download that is larger than the socket buffers of both sides.
     let big = vec![b'x'; 16 << 20];
     let mut client = server.connect().await;
     assert_eq!(client.ask(&call("PUT", "/bucket/big").body(big.clone()).bytes()).await.status, 200);
@@ -562,7 +567,7 @@ async fn clients_that_keep_silent_are_not_waited_for() {
     while client.more().await {
         got += std::mem::take(&mut client.buffer).len();
     }
-    assert!(got < big.len(), "the connection ended before all was sent");
+    assert!(got < big.len(), "the connection should close before the download is complete");
     assert!(begun.elapsed() < LIMIT);
     server.stop().await;
 }
@@ -616,7 +621,7 @@ async fn connections_have_a_bound() {
     assert_eq!(first.ask(&call("HEAD", "/bucket").bytes()).await.status, 200);
     let mut second = server.connect().await;
     second.send(&call("HEAD", "/bucket").bytes()).await;
-    assert!(timeout(Duration::from_millis(200), second.more()).await.is_err(), "it waits");
+    assert!(timeout(Duration::from_millis(200), second.more()).await.is_err(), "the second connection should wait");
     drop(first);
     assert_eq!(second.answer_to(true).await.unwrap().status, 200);
     drop(second);
@@ -637,7 +642,7 @@ async fn a_stop_lets_requests_end() {
     assert_eq!(busy.ask(b"hello").await.status, 200);
     assert!(server.has("k"));
     assert!(busy.is_closed().await);
-    assert!(TcpStream::connect(server.address).await.is_err(), "nobody is let in any more");
+    assert!(TcpStream::connect(server.address).await.is_err(), "new connections should be refused");
     server.stop().await;
 }
 

@@ -1,6 +1,7 @@
-//! What clients are told when something goes wrong: S3's codes, and the one map from ours to them.
+//! S3 error codes and responses, and the mapping from internal error codes to them.
 //!
-//! Source: S3 API Reference, "Error responses". 5xx is answered only where the server is at fault, since clients retry it.
+//! Source: S3 API Reference, "Error responses". The gateway returns a 5xx status only if the server is at fault,
+//! because clients retry such responses.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -11,20 +12,20 @@ use ozone_common::{Error, ErrorCode};
 
 macro_rules! s3_codes {
     ($($name:ident $status:literal;)*) => {
-        /// S3's error codes, as far as this gateway answers them.
+        /// The S3 error codes that this gateway returns.
         #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
         pub(crate) enum S3Code {
             $(#[doc = concat!("`", stringify!($name), "`, HTTP ", stringify!($status), ".")] $name,)*
         }
         impl S3Code {
-            /// Every code there is.
+            /// All error codes.
             #[cfg(test)]
             pub const ALL: &'static [S3Code] = &[$(Self::$name),*];
-            /// As it stands in the answer.
+            /// Returns the code as it appears in an error response.
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$name => stringify!($name),)* }
             }
-            /// The HTTP status that goes with it.
+            /// Returns the HTTP status for this code.
             pub fn status(self) -> StatusCode {
                 let number: u16 = match self { $(Self::$name => $status,)* };
                 StatusCode::from_u16(number).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
@@ -118,50 +119,50 @@ s3_codes! {
     XAmzContentSHA256Mismatch 400;
 }
 
-/// An error as a client sees it.
+/// An error that is returned to an S3 client.
 #[derive(Clone, Debug)]
 pub(crate) struct S3Error {
-    /// For the client's program.
+    /// The machine-readable error code.
     pub code: S3Code,
-    /// Ours, where it comes from within.
+    /// The internal error from which this error was converted, if any.
     pub cause: Option<Box<Error>>,
-    /// For the person.
+    /// The human-readable message.
     pub message: Cow<'static, str>,
-    /// Further elements of the answer's document, such as `BucketName`.
+    /// Additional elements of the error document, such as `BucketName`.
     pub details: Vec<(&'static str, String)>,
-    /// Headers of the answer, such as `Content-Range` of an unsatisfiable range.
+    /// Additional response headers, such as `Content-Range` for an unsatisfiable range.
     pub headers: Vec<(HeaderName, HeaderValue)>,
 }
 
-/// `Result` with [`S3Error`].
+/// A `Result` whose error is an [`S3Error`].
 pub(crate) type S3Result<T> = Result<T, S3Error>;
 
 impl S3Error {
-    /// An error with a message of its own.
+    /// Creates an error with a custom message.
     pub fn new(code: S3Code, message: impl Into<Cow<'static, str>>) -> Self {
         Self { code, cause: None, message: message.into(), details: Vec::new(), headers: Vec::new() }
     }
 
-    /// `InvalidArgument` about the argument `name`, as S3 words it.
+    /// Creates an `InvalidArgument` error with S3's `ArgumentName` and `ArgumentValue` elements.
     pub fn invalid_argument(name: &str, value: &[u8], message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(S3Code::InvalidArgument, message)
             .detail("ArgumentName", name)
             .detail("ArgumentValue", String::from_utf8_lossy(value))
     }
 
-    /// `NotImplemented`, naming what was asked for.
+    /// Creates a `NotImplemented` error that names the unsupported feature.
     pub fn not_implemented(what: impl fmt::Display) -> Self {
         Self::new(S3Code::NotImplemented, format!("{what} is not implemented by this server"))
     }
 
-    /// The same with a further element in its document.
+    /// Adds an element to the error document.
     pub fn detail(mut self, element: &'static str, text: impl Into<String>) -> Self {
         self.details.push((element, text.into()));
         self
     }
 
-    /// The answer's document. Control characters of names in it are shown as U+FFFD: XML cannot hold them, and a client whose reader stops
-    /// there would not learn the code.
+    /// Returns the XML error document. Control characters are replaced with U+FFFD, because XML cannot contain them,
+    /// and a client whose parser fails would not see the error code.
     pub fn document(&self, resource: &str, request_id: &str) -> Bytes {
         let printable = |text: &str| text.replace(|c: char| c.is_control() && !matches!(c, '\n' | '\t'), "\u{fffd}");
         crate::xml::plain_document("Error", |error| {
@@ -175,17 +176,18 @@ impl S3Error {
         })
     }
 
-    /// Tells the log what a client is not told; to be called where the error becomes an answer.
+    /// Logs the error, including the cause of an internal error, which the client does not see. Call this when the
+    /// error is converted to a response.
     pub fn log(&self, request_id: &str) {
         if self.code == S3Code::InternalError {
             let error = self.cause.as_ref().map_or_else(|| self.to_string(), ToString::to_string);
-            tracing::error!(request_id, error, "a request failed by a fault of our own");
+            tracing::error!(request_id, error, "request failed with an internal error");
         } else {
-            tracing::debug!(request_id, error = %self, "a request is refused");
+            tracing::debug!(request_id, error = %self, "request rejected");
         }
     }
 
-    /// The same with a header on its answer.
+    /// Adds a header to the error response.
     pub fn header(mut self, name: HeaderName, value: HeaderValue) -> Self {
         self.headers.push((name, value));
         self
@@ -207,7 +209,8 @@ impl From<S3Code> for S3Error {
 }
 
 impl S3Error {
-    /// Of a change that names what it changes: by a tag that is a generation, another one is a condition that failed.
+    /// Converts the error of a conditional write. An ETag can be a generation, so `KeyChanged` means that the
+    /// precondition failed.
     pub fn of_change(error: Error) -> Self {
         let has_failed = error.code == ErrorCode::KeyChanged;
         let told = Self::from(error);
@@ -215,7 +218,8 @@ impl S3Error {
     }
 }
 
-/// Ours to S3's. What goes on inside is for our logs: of a fault of our own a client learns only that there was one.
+/// Converts an internal error. For an `InternalError`, the client gets only a generic message, and the details go to
+/// the log.
 impl From<Error> for S3Error {
     fn from(error: Error) -> Self {
         let code = s3_code(error.code);
@@ -227,7 +231,7 @@ impl From<Error> for S3Error {
     }
 }
 
-/// The one map from our codes to S3's.
+/// Maps an internal error code to an S3 error code.
 fn s3_code(code: ErrorCode) -> S3Code {
     use ErrorCode as E;
     use S3Code as S;
@@ -236,7 +240,7 @@ fn s3_code(code: ErrorCode) -> S3Code {
         E::InvalidArgument => S::InvalidArgument,
         E::NotSupported => S::NotImplemented,
         E::PermissionDenied => S::AccessDenied,
-        // It is the gateway that the cluster refused, not the gateway's client.
+        // The cluster rejected the gateway's credentials, not the client's.
         E::Unauthenticated => S::InternalError,
         E::DeadlineExceeded => S::ServiceUnavailable,
         E::Overloaded => S::SlowDown,
@@ -246,7 +250,7 @@ fn s3_code(code: ErrorCode) -> S3Code {
         E::SessionExpired => S::ServiceUnavailable,
         E::ShuttingDown => S::ServiceUnavailable,
         E::TooLarge => S::EntityTooLarge,
-        // The volume of S3's buckets comes with the first of them.
+        // The S3 volume is created together with its first bucket.
         E::VolumeNotFound => S::NoSuchBucket,
         E::VolumeAlreadyExists => S::InternalError,
         E::VolumeNotEmpty => S::InternalError,
@@ -266,10 +270,10 @@ fn s3_code(code: ErrorCode) -> S3Code {
         E::VersionNotFound => S::NoSuchVersion,
         E::KeyAlreadyExists => S::PreconditionFailed,
         E::InvalidKeyName => S::KeyTooLongError,
-        // Of buckets whose names are paths.
+        // These occur in buckets with the FSO layout, whose keys are paths.
         E::InvalidPath | E::NotAFile | E::NotADirectory => S::InvalidArgument,
         E::DirectoryNotFound | E::DirectoryNotEmpty => S::InternalError,
-        // Of files and their attributes, which S3 does not have.
+        // These concern open files and extended attributes, which S3 does not have.
         E::LeaseHeld | E::LeaseEnded | E::AttributeNotFound => S::InternalError,
         E::ContainsSnapshot => S::BucketNotEmpty,
         E::SnapshotNotFound
@@ -277,7 +281,7 @@ fn s3_code(code: ErrorCode) -> S3Code {
         | E::NotSnapshottable
         | E::TooManySnapshots
         | E::PrefixNotFound => S::InternalError,
-        // The object was replaced between look-up and first byte, again and again.
+        // The object was repeatedly replaced between the lookup and the first byte.
         E::KeyChanged => S::ServiceUnavailable,
         E::PreconditionFailed => S::PreconditionFailed,
         E::MetadataTooLarge => S::MetadataTooLarge,
@@ -287,7 +291,7 @@ fn s3_code(code: ErrorCode) -> S3Code {
         E::EntityTooSmall => S::EntityTooSmall,
         E::ChecksumMismatch => S::BadDigest,
         E::SecretNotFound => S::InvalidAccessKeyId,
-        // Of tools that change who may do what.
+        // Only the admin tools for identities and policies can cause these.
         E::SecretAlreadyExists
         | E::EntityNotFound
         | E::EntityInUse
@@ -313,38 +317,38 @@ fn s3_code(code: ErrorCode) -> S3Code {
     }
 }
 
-/// The message where nothing more is known than the code.
+/// Returns the default message for an error code.
 fn message(code: S3Code) -> &'static str {
     use S3Code as S;
     match code {
         S::AccessControlListNotSupported => "the bucket does not allow ACLs",
         S::AccessDenied => "access denied",
-        S::BadDigest => "the digest that was named is not that of the bytes that came",
-        S::BucketAlreadyOwnedByYou => "the bucket exists already, and is yours",
-        S::BucketAlreadyExists => "the bucket exists already, and is not yours",
-        S::BucketNotEmpty => "the bucket still has keys",
-        S::EntityTooLarge => "more bytes than one request may carry",
-        S::IncompleteBody => "fewer bytes came than the request's headers say",
-        S::InternalError => "an internal error occurred; the server's log tells more under this request id",
+        S::BadDigest => "the specified digest does not match the received data",
+        S::BucketAlreadyOwnedByYou => "the bucket already exists and you own it",
+        S::BucketAlreadyExists => "the bucket already exists and belongs to another user",
+        S::BucketNotEmpty => "the bucket is not empty",
+        S::EntityTooLarge => "the upload exceeds the maximum allowed size",
+        S::IncompleteBody => "the request body is shorter than its declared length",
+        S::InternalError => "an internal error occurred; search the gateway's log for this request ID",
         S::InvalidAccessKeyId => "no such access key",
         S::InvalidBucketAclWithBlockPublicAccessError => {
-            "a bucket whose public access is blocked cannot have a public ACL"
+            "a bucket cannot have a public ACL while public access is blocked"
         }
         S::InvalidBucketAclWithObjectOwnership => {
-            "a bucket has no ACL while its owner owns every object: ask for another object ownership"
+            "a bucket cannot have an ACL with BucketOwnerEnforced; choose another object ownership setting"
         }
-        S::InvalidDigest => "Content-MD5 is not the base64 of 16 bytes",
+        S::InvalidDigest => "Content-MD5 must be 16 bytes encoded in base64",
         S::InvalidRange => "the range cannot be satisfied",
-        S::KeyTooLongError => "a key has at most 1,024 bytes",
-        S::MalformedXML => "the document is not well-formed, or not what this operation takes",
-        S::MissingContentLength => "a Content-Length header is needed",
+        S::KeyTooLongError => "the key exceeds the maximum length of 1,024 bytes",
+        S::MalformedXML => "the XML is not well-formed or does not match this operation's schema",
+        S::MissingContentLength => "the Content-Length header is required",
         S::NoSuchBucket => "no such bucket",
         S::NoSuchKey => "no such key",
         S::NoSuchUpload => "no such upload: it may have been completed or aborted",
-        S::PreconditionFailed => "a condition of the request does not hold",
-        S::SignatureDoesNotMatch => "the signature is not what this request and the secret of its access key give",
+        S::PreconditionFailed => "at least one of the request's preconditions failed",
+        S::SignatureDoesNotMatch => "the request signature does not match; check your secret key and signing method",
         S::SlowDown => "the server is busy; try again later",
-        S::XAmzContentSHA256Mismatch => "x-amz-content-sha256 is not the hash of the bytes that came",
+        S::XAmzContentSHA256Mismatch => "x-amz-content-sha256 does not match the hash of the received data",
         other => other.name(),
     }
 }
@@ -359,7 +363,11 @@ mod tests {
             let error = S3Error::from(Error::new(*code, "what happened"));
             assert!(error.code.status().as_u16() >= 400, "{code:?}");
             let told = error.message == "what happened";
-            assert_eq!(told, error.code != S3Code::InternalError, "{code:?}: insides are not told");
+            assert_eq!(
+                told,
+                error.code != S3Code::InternalError,
+                "{code:?}: only internal errors should hide their message"
+            );
         }
     }
 

@@ -1,24 +1,25 @@
-//! Entity tags: MD5 of the bytes, MD5 of the parts' MD5s with the count of parts, or the generation of a key that was not written
-//! over S3 and has no MD5.
+//! Entity tags (ETags). An ETag is the MD5 of an object's data, or the MD5 of its parts' MD5s followed by the number of
+//! parts. A key that was not written through S3 has no MD5, so its ETag is its generation.
 
 use ozone_client::proto::om::v1 as om;
 
-/// What an entity tag says.
+/// A parsed entity tag.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ETag {
-    /// Of an object or part written over S3: `parts` 0 = in one piece.
+    /// The ETag of an object or part that was written through S3.
     Md5 {
-        /// MD5 of the bytes, or of the parts' MD5s.
+        /// The MD5 of the data, or of the parts' MD5s.
         md5: [u8; 16],
-        /// The count behind the hyphen.
+        /// The number of parts, shown after a hyphen. 0 if the object was not a multipart upload.
         parts: u32,
     },
-    /// Of a key without MD5. Shown with "-0" behind it, so that no client takes it for an MD5.
+    /// The ETag of a key without an MD5. It is shown with the suffix `-0`, so that clients do not mistake it for an
+    /// MD5.
     Generation(u64),
 }
 
 impl ETag {
-    /// A key's.
+    /// Returns the ETag of a key.
     pub fn of(info: &om::KeyInfo) -> Self {
         let meta = info.meta.as_ref();
         match meta.and_then(|meta| <[u8; 16]>::try_from(meta.etag_md5.as_ref()).ok()) {
@@ -27,12 +28,12 @@ impl ETag {
         }
     }
 
-    /// One of 16 bytes as the OM has it; `None` where it has none.
+    /// Returns the ETag for a part's MD5 as stored by the OM, or `None` if `md5` is not 16 bytes long.
     pub fn of_part(md5: &[u8]) -> Option<Self> {
         md5.try_into().ok().map(|md5| Self::Md5 { md5, parts: 0 })
     }
 
-    /// Reads a tag as clients send it: quoted or not.
+    /// Parses an ETag that a client sent, with or without quotes.
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
         let text = match text.strip_prefix('"') {
@@ -56,12 +57,12 @@ impl ETag {
         }
     }
 
-    /// With the quotes that belong to it.
+    /// Returns the ETag in double quotes, as it appears in headers and documents.
     pub fn quoted(&self) -> String {
         format!("\"{self}\"")
     }
 
-    /// The condition that a key has this tag.
+    /// Returns the write condition that a key has this ETag.
     pub fn must_match(&self) -> om::Conditions {
         match self {
             Self::Md5 { md5, parts } => om::Conditions {

@@ -1,4 +1,5 @@
-//! One request and its answer: gate, router, operation, and what every answer has.
+//! Handles one request and its response: authentication, routing, the operation, logging and the common response
+//! headers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,47 +30,48 @@ static COPY_SOURCE: HeaderName = HeaderName::from_static("x-amz-copy-source");
 const XML: HeaderValue = HeaderValue::from_static("application/xml");
 const CLOSE: HeaderValue = HeaderValue::from_static("close");
 const SERVER: HeaderValue = HeaderValue::from_static("Ozone");
-/// Seconds after which whoever was told to slow down may come again.
+/// Number of seconds that a client should wait before it retries after a 503 response.
 const RETRY_AFTER: HeaderValue = HeaderValue::from_static("1");
-// LIMIT: bytes of all header names and values together.
+// LIMIT: maximum total size of all header names and values, in bytes.
 pub(crate) const HEADERS_MAX: usize = 32 << 10;
 
-/// Ids of requests: unique within the cluster as far as 64 random bits make them so.
+/// Generates request IDs. They are unique within the cluster with high probability, because each gateway starts at a
+/// random 64-bit number.
 pub(crate) struct Ids {
     next: AtomicU64,
-    /// Which gateway answered.
+    /// A random ID of this gateway process, returned in `x-amz-id-2`.
     gateway: HeaderValue,
 }
 
 impl Ids {
-    /// Begins at a random number.
+    /// Creates a generator that starts at a random number.
     pub fn new(rng: &dyn Rng) -> Self {
         let gateway = format!("{:016x}{:016x}", rng.next_u64(), rng.next_u64());
-        let gateway = HeaderValue::from_str(&gateway).expect("hexadecimal digits are a header's value");
+        let gateway = HeaderValue::from_str(&gateway).expect("hex digits are a valid header value");
         Self { next: AtomicU64::new(rng.next_u64()), gateway }
     }
 
     fn next(&self) -> Arc<str> {
-        // An odd step visits every number before it repeats one, and neighbours do not look alike.
+        // An odd step visits every number before it repeats one. A large step makes consecutive IDs look different.
         let number = self.next.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
         format!("{number:016X}").into()
     }
 }
 
-/// What became known of a request on its way, for the audit trail and metrics.
+/// Information that is collected while a request is processed, for the audit log, access log, metrics and CORS headers.
 #[derive(Default)]
 struct Known {
     op: Option<Op>,
     identity: Option<Verified>,
-    /// Where a page of another origin asks,
+    /// The CORS headers, if this is a cross-origin request.
     cross_origin: Option<CrossOrigin>,
-    /// and for which bucket.
+    /// The bucket that the request targets.
     bucket: Option<BucketName>,
-    /// It is for the security token service.
+    /// Whether the request is for the Security Token Service (STS).
     is_sts: bool,
 }
 
-/// Answers one request of a client.
+/// Handles one request and returns its response. Errors are converted to error responses.
 pub(crate) async fn answer<B: Backend>(
     gateway: Arc<Gateway<B>>,
     request: http::Request<Incoming>,
@@ -93,10 +95,11 @@ pub(crate) async fn answer<B: Backend>(
         true => Response { body: Payload::Whole(sts::refusal(&error, &id)), ..refusal(error, "", &id, true) },
     });
     if refused.is_some() && waits {
-        // Whether its body still comes nobody knows: the next request could be taken for it (RFC 9110 §10.1.1).
+        // The client may or may not still send the body, so the next request could be mistaken for it (RFC 9110
+        // §10.1.1).
         response.headers.insert(header::CONNECTION, CLOSE);
     }
-    // Of whom nothing is known asks for a bucket of S3's own volume.
+    // An unauthenticated request targets a bucket in the default S3 volume.
     let volume = known.identity.as_ref().map_or(S3_VOLUME, |identity| &identity.account().volume);
     if let (Some(asked), Some(bucket)) = (&known.cross_origin, &known.bucket) {
         gateway.allow_origin(&id, asked, (volume, bucket), &mut response.headers).await;
@@ -128,7 +131,7 @@ pub(crate) async fn answer<B: Backend>(
         };
         gateway.access_log.record(&line, to);
     }
-    let id = HeaderValue::from_str(&id).expect("hexadecimal digits are a header's value");
+    let id = HeaderValue::from_str(&id).expect("hex digits are a valid header value");
     response.headers.insert(&REQUEST_ID, id);
     response.headers.insert(&ID_2, gateway.ids.gateway.clone());
     response.headers.insert(header::SERVER, SERVER);
@@ -138,6 +141,7 @@ pub(crate) async fn answer<B: Backend>(
     answer
 }
 
+/// Authenticates and routes a request, then runs its operation. Fills in `info` as each stage completes.
 async fn serve<B: Backend>(
     gateway: &Arc<Gateway<B>>,
     parts: Parts,
@@ -148,7 +152,7 @@ async fn serve<B: Backend>(
 ) -> S3Result<Response> {
     let now_ms = gateway.env.clock.now_ms();
     let arriving = Arriving::new(incoming, &parts.headers, gateway.drain.clone());
-    // LIMIT: requests worked on at once. More would only wait for each other, for longer than their clients do.
+    // LIMIT: the number of concurrent requests. Further requests would only queue until their clients time out.
     let Ok(_place) = gateway.places.try_acquire() else {
         gateway.metrics.refused.increment(1);
         return Err(S3Code::SlowDown.into());
@@ -212,38 +216,38 @@ fn check_size(headers: &HeaderMap) -> S3Result<()> {
     Err(S3Error::new(S3Code::RequestHeaderSectionTooLarge, message).detail("MaxSizeAllowed", HEADERS_MAX.to_string()))
 }
 
-/// The host that a request is for; empty where none is named.
+/// Returns the host that a request is addressed to, or an empty slice if the request names none.
 ///
-/// A target in absolute form names one too, which HTTP puts above `Host` (RFC 9112 §3.2.2) and no signature covers: where it were followed,
-/// whoever holds a presigned URL could choose the bucket. So the two must agree.
+/// An absolute-form target also names a host, which takes precedence over `Host` (RFC 9112 §3.2.2) but is not signed.
+/// If the gateway used that host, the holder of a presigned URL could choose the bucket. The two must therefore match.
 fn host_of<'a>(uri: &Uri, headers: &'a HeaderMap) -> S3Result<&'a [u8]> {
     let refused = |message: &'static str| Err(S3Error::new(S3Code::InvalidRequest, message));
     let mut hosts = headers.get_all(header::HOST).iter().map(HeaderValue::as_bytes);
     let host = hosts.next().unwrap_or_default();
     if hosts.next().is_some() {
-        return refused("one Host header is expected, several came");
+        return refused("the request has more than one Host header");
     }
     match uri.authority() {
         Some(authority) if !authority.as_str().as_bytes().eq_ignore_ascii_case(host) => {
-            refused("the request's target and its Host header name different hosts")
+            refused("the host in the request target does not match the Host header")
         }
         _ => Ok(host),
     }
 }
 
-/// HTTP/2 names the host in `:authority`, where HTTP/1.1 has `Host` (RFC 9113 §8.3.1); that is what clients sign as `host`.
+/// Sets a missing `Host` header from HTTP/2's `:authority` (RFC 9113 §8.3.1), which clients sign as `host`.
 fn name_host(uri: &Uri, headers: &mut HeaderMap) -> S3Result<()> {
     if let (Some(authority), false) = (uri.authority(), headers.contains_key(header::HOST)) {
         let host = HeaderValue::from_str(authority.as_str());
         headers.insert(
             header::HOST,
-            host.map_err(|_| S3Error::new(S3Code::InvalidRequest, "the host is no host's name"))?,
+            host.map_err(|_| S3Error::new(S3Code::InvalidRequest, "the :authority header is not a valid host"))?,
         );
     }
     Ok(())
 }
 
-/// Presigned URLs may carry headers as parameters, which are signed there.
+/// Copies headers that a presigned URL carries as signed query parameters into `headers`. Existing headers are kept.
 fn add_hoisted(query: &Query, headers: &mut HeaderMap) -> S3Result<()> {
     const OF_THE_SIGNATURE: [&str; 9] = [
         "x-amz-algorithm",
@@ -254,7 +258,7 @@ fn add_hoisted(query: &Query, headers: &mut HeaderMap) -> S3Result<()> {
         "x-amz-signature",
         "x-amz-security-token",
         "x-amz-content-sha256",
-        // SDKs put it into URLs whose user will not send the checksum.
+        // SDKs add this parameter even to URLs whose user will not send a checksum.
         "x-amz-sdk-checksum-algorithm",
     ];
     for (name, value) in query.pairs() {
@@ -263,8 +267,13 @@ fn add_hoisted(query: &Query, headers: &mut HeaderMap) -> S3Result<()> {
         if !header || OF_THE_SIGNATURE.iter().any(|known| known.as_bytes() == name) {
             continue;
         }
-        let invalid =
-            || S3Error::invalid_argument(&String::from_utf8_lossy(&name), value, "a parameter is no valid header");
+        let invalid = || {
+            S3Error::invalid_argument(
+                &String::from_utf8_lossy(&name),
+                value,
+                "the query parameter is not a valid header",
+            )
+        };
         let header = HeaderName::from_bytes(&name).map_err(|_| invalid())?;
         let value = HeaderValue::from_bytes(value).map_err(|_| invalid())?;
         headers.entry(header).or_insert(value);
@@ -272,7 +281,7 @@ fn add_hoisted(query: &Query, headers: &mut HeaderMap) -> S3Result<()> {
     Ok(())
 }
 
-/// `aws-chunked` is how the body travelled, not what it is. It may stand on any of the header's lines.
+/// Removes `aws-chunked` from every `Content-Encoding` line, because it describes the transfer and not the object.
 fn strip_aws_chunked(headers: &mut HeaderMap) {
     let chunked = |coding: &&[u8]| coding.eq_ignore_ascii_case(b"aws-chunked");
     let lines = headers.get_all(header::CONTENT_ENCODING);
@@ -291,7 +300,7 @@ fn strip_aws_chunked(headers: &mut HeaderMap) {
     }
 }
 
-/// An error as an answer; one to HEAD has no body.
+/// Logs an error and converts it to a response. A response to a HEAD request has no body.
 fn refusal(error: S3Error, resource: &str, id: &str, head: bool) -> Response {
     error.log(id);
     let mut response = Response::new(error.code.status());
@@ -306,8 +315,8 @@ fn refusal(error: S3Error, resource: &str, id: &str, head: bool) -> Response {
     response
 }
 
-/// One line in the audit trail for each change that failed and each denial. What was changed stands in the key-space manager's, under the same
-/// request id.
+/// Writes an audit record if a mutating request failed or any request was denied. Successful changes are in the OM's
+/// audit log, under the same request ID.
 fn record(known: &Known, uri: &Uri, id: &str, error: &S3Error) {
     let denial = denial(error);
     if !known.op.is_some_and(Op::changes) && denial.is_none() {
@@ -328,7 +337,7 @@ fn record(known: &Known, uri: &Uri, id: &str, error: &S3Error) {
     });
 }
 
-/// What a refusal is to the audit trail, where it is a matter of who asks.
+/// Returns the audit log's error code for an authentication or authorization failure, or `None` for other errors.
 fn denial(error: &S3Error) -> Option<ErrorCode> {
     match error.code {
         S3Code::AccessDenied if error.cause.is_some() => Some(ErrorCode::PermissionDenied),

@@ -1,4 +1,4 @@
-//! What all requests share.
+//! The state that all requests share.
 
 use std::sync::Arc;
 
@@ -20,44 +20,46 @@ use crate::metrics::Metrics;
 use crate::op::BucketCache;
 use crate::sts::Provider;
 
-/// The gateway's state, but for its listeners. `B` is the cluster: tests of operations have one in memory.
+/// The gateway's shared state, excluding its listeners. `B` is the cluster backend, which tests replace with an
+/// in-memory fake.
 pub(crate) struct Gateway<B = Client> {
-    /// The cluster.
+    /// The client through which the gateway calls the cluster.
     pub client: B,
-    /// Clock, randomness, disk.
+    /// The clock, random number generator and disk.
     pub env: Env,
-    /// The settings.
+    /// The gateway's settings.
     pub config: Config,
-    /// The bound on bodies under way.
+    /// The memory budget for in-flight request and response bodies.
     pub memory: Memory,
-    /// Where large bodies' MD5s are computed.
+    /// The pool that computes the MD5s of large bodies.
     pub md5: Pool,
-    /// Who may come in.
+    /// Verifies request signatures.
     pub gate: Gate,
-    /// Who vouches for people that the cluster does not know.
+    /// The OpenID Connect provider for external users, if one is configured.
     pub provider: Option<Provider>,
-    /// Ids of requests.
+    /// Generates request IDs.
     pub ids: Ids,
-    /// What is counted.
+    /// Request and connection metrics.
     pub metrics: Metrics,
-    /// Places of requests that are worked on.
+    /// Limits the number of concurrent requests to `requests_max`.
     pub places: Semaphore,
-    /// Requests of HTTP/2, which are tasks of their own.
+    /// Spawns and tracks the tasks of HTTP/2 requests.
     pub http2_requests: Requests,
-    /// Bodies that nobody wants any more.
+    /// Reads and discards the bodies of requests that ended early.
     pub drain: Drain,
-    /// With which continuation tokens are signed, so that garbage is told from them. The same on every gateway of the cluster.
+    /// The key that signs continuation tokens, so that invalid tokens are detected. All gateways of a cluster use the
+    /// same key.
     pub token_key: hmac::Key,
-    /// Logs of requests that buckets keep.
+    /// The buffer of server access logs.
     pub access_log: AccessLog,
-    /// With which objects are encrypted.
+    /// The master keys for server-side encryption.
     pub keys: Keys,
-    /// Buckets as writes have to know them.
+    /// The cache of bucket metadata and settings.
     pub buckets: BucketCache,
 }
 
 impl<B> Gateway<B> {
-    /// Puts it together.
+    /// Creates the shared state.
     pub fn new(
         client: B,
         env: Env,

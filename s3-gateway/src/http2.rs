@@ -1,7 +1,7 @@
-//! What HTTP/2 lets a client hold up beyond its socket: answers that it opens and does not read, and a connection that it keeps for nothing.
+//! HTTP/2 limits, and detection of clients that leave a response unread or keep an idle connection open.
 //!
-//! `StallLimit` sees neither, since the client may go on taking other bytes. So each request of a connection has a place in its
-//! [`Streams`], which says since when the client is waited for.
+//! `StallLimit` detects neither case, because the client may keep reading other bytes from the socket. Each connection
+//! therefore has a [`StreamTracker`], which records how long each request has been waiting for the client.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -25,37 +25,39 @@ use tokio_util::task::TaskTracker;
 use crate::exchange::HEADERS_MAX;
 use crate::response::Payload;
 
-/// What a client that knows beforehand that we speak HTTP/2 begins with (RFC 9113 §3.4).
+/// The first bytes from a client that uses HTTP/2 with prior knowledge (RFC 9113 §3.4).
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-// LIMIT: requests of one connection at a time; of each the bytes of its body that nobody has read yet, and those of its answer that the client
-// has not taken yet.
+// LIMIT: the number of concurrent requests per connection, and for each request, the unread bytes of its body and the
+// unsent bytes of its response.
 const STREAMS_MAX: u32 = 100;
 const UNREAD_MAX: u32 = 256 << 10;
 const UNSENT_MAX: usize = 64 << 10;
 
-/// How connections are served. Clients that open streams only to reset them (CVE-2023-44487), or never end a head (CVE-2024-27316), are shown
-/// out by the library, whose bounds for that we keep.
+/// Returns the builder for HTTP/2 connections. The library's default limits close connections that rapidly reset
+/// streams (CVE-2023-44487) or send endless headers (CVE-2024-27316).
 pub(crate) fn builder(requests: Requests) -> http2::Builder<Requests> {
     let mut builder = http2::Builder::new(requests);
     builder
         .timer(TokioTimer::new())
         .max_concurrent_streams(STREAMS_MAX)
         .initial_stream_window_size(UNREAD_MAX)
-        // Bodies that wait for memory must not keep those that have it from coming.
+        // Bodies that wait for memory must not use up the connection's window and block the bodies that have memory.
         .initial_connection_window_size(UNREAD_MAX * STREAMS_MAX)
         .max_send_buf_size(UNSENT_MAX)
-        // Each header counts 32 bytes more there. What is a little too much has S3's own answer.
+        // HTTP/2 counts 32 extra bytes per header. The margin also lets slightly oversized headers get an S3 error
+        // response.
         .max_header_list_size(2 * HEADERS_MAX as u32);
     builder
 }
 
-/// Requests of HTTP/2, each a task, which outlives its connection by the moment that it takes to see that.
+/// Runs each HTTP/2 request as a task. A task can briefly outlive its connection, until it notices that the connection
+/// has closed.
 #[derive(Clone, Default)]
 pub(crate) struct Requests(TaskTracker);
 
 impl Requests {
-    /// Returns once none is left; to be called when no connection is.
+    /// Waits for all request tasks to finish. Call this after all connections have closed.
     pub async fn join(&self) {
         self.0.close();
         self.0.wait().await;
@@ -68,7 +70,7 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Requests {
     }
 }
 
-/// The requests of one connection.
+/// Tracks the open requests of one connection.
 pub(crate) struct Streams {
     state: Mutex<State>,
     /// Notified when a download begins.
@@ -77,34 +79,35 @@ pub(crate) struct Streams {
 
 struct State {
     next: u64,
-    /// Of each request, since when its client is to take bytes that it was given; `None` while the work is ours.
+    /// For each open request, the time since which it has been waiting for the client to read, or `None` if the gateway
+    /// is still producing data.
     open: BTreeMap<u64, Option<Instant>>,
     /// The bodies of downloads, which hyper does not poll while their client stalls.
     downloads: BTreeMap<u64, Weak<Mutex<Unsent>>>,
-    /// When the last request ended.
+    /// The time at which the last request finished.
     last_end: Instant,
 }
 
 impl State {
-    /// Since when there is no request.
+    /// Returns the time since which no request has been open, or `None` if one is open.
     fn idle_since(&self) -> Option<Instant> {
         self.open.is_empty().then_some(self.last_end)
     }
 
-    /// Since when the client leaves some answer alone.
+    /// Returns the earliest time since which a response has been waiting for the client to read it.
     fn waiting_since(&self) -> Option<Instant> {
         self.open.values().flatten().min().copied()
     }
 }
 
 impl Streams {
-    /// Those of a new connection.
+    /// Creates the tracker for a new connection.
     pub fn new() -> Arc<Self> {
         let state = State { next: 0, open: BTreeMap::new(), downloads: BTreeMap::new(), last_end: Instant::now() };
         Arc::new(Self { state: Mutex::new(state), downloading: Notify::new() })
     }
 
-    /// Begins a request.
+    /// Registers a new request.
     pub fn open(self: &Arc<Self>) -> Stream {
         let mut state = self.state.lock();
         let number = state.next;
@@ -113,12 +116,12 @@ impl Streams {
         Stream { streams: self.clone(), number }
     }
 
-    /// Returns once there was no request for `patience`.
+    /// Waits until no request has been open for `timeout`.
     pub async fn idle(&self, patience: Duration) {
         self.overdue(patience, State::idle_since).await;
     }
 
-    /// Returns once the client has left some answer alone for `patience`.
+    /// Waits until the client has left a response unread for `timeout`.
     pub async fn stalled(&self, patience: Duration) {
         self.overdue(patience, State::waiting_since).await;
     }
@@ -148,7 +151,7 @@ impl Streams {
     async fn overdue(&self, patience: Duration, since: impl Fn(&State) -> Option<Instant>) {
         loop {
             let now = Instant::now();
-            // What begins later than now is not overdue before that either.
+            // If the condition does not hold now, it cannot time out before `now + timeout`.
             let due = since(&self.state.lock()).unwrap_or(now) + patience;
             if due <= now {
                 return;
@@ -158,7 +161,8 @@ impl Streams {
     }
 }
 
-/// One request's place; dropped when its answer has gone out or nobody wants it any more.
+/// A request's entry in its [`StreamTracker`]. It is dropped when the response has been sent or the request is
+/// cancelled.
 pub(crate) struct Stream {
     streams: Arc<Streams>,
     number: u64,
@@ -179,7 +183,8 @@ impl Drop for Stream {
     }
 }
 
-/// An answer's body, in pieces of which few fit into what a stream may keep here.
+/// A response body that reports the client's progress to the [`StreamTracker`]. It yields fragments that are no larger
+/// than a stream's send buffer.
 pub(crate) struct Watched {
     unsent: Arc<Mutex<Unsent>>,
     is_download: bool,
@@ -188,7 +193,7 @@ pub(crate) struct Watched {
 
 struct Unsent {
     payload: Payload,
-    /// What is left of the last piece of the payload.
+    /// The remainder of the payload's latest fragment.
     rest: Bytes,
     is_rest_copied: bool,
 }
@@ -197,14 +202,14 @@ impl Unsent {
     fn shrink(&mut self) {
         self.payload.still_sending();
         if !std::mem::replace(&mut self.is_rest_copied, true) {
-            // This copy of payload frees the much larger buffer that the piece lies in.
+            // Copying the payload here frees the much larger buffer that the fragment is a slice of.
             self.rest = Bytes::copy_from_slice(&self.rest);
         }
     }
 }
 
 impl Watched {
-    /// The body of the answer to the request that has this place.
+    /// Wraps the response body of the request that `stream` belongs to.
     pub fn new(payload: Payload, stream: Stream) -> Self {
         let is_download = matches!(payload, Payload::Pieces { .. });
         let unsent = Arc::new(Mutex::new(Unsent { payload, rest: Bytes::new(), is_rest_copied: false }));
@@ -223,7 +228,7 @@ impl Body for Watched {
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
         let Unsent { payload, rest, is_rest_copied } = &mut *self.unsent.lock();
         if rest.is_empty() {
-            // Asked for more: the client took what there was.
+            // Being polled for more means that the client has read the previous data.
             self.stream.wait_for_client(None);
             match ready!(Pin::new(payload).poll_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
@@ -234,7 +239,8 @@ impl Body for Watched {
             }
         }
         let piece = rest.split_to(rest.len().min(UNSENT_MAX));
-        // A copy of payload: the library keeps the piece for as long as the client likes, and with it its whole buffer.
+        // Copy the payload, because the library keeps the fragment until the client reads it, which would keep the
+        // whole underlying buffer alive.
         let piece = if self.is_download { Bytes::copy_from_slice(&piece) } else { piece };
         self.stream.wait_for_client(Some(Instant::now()));
         Poll::Ready(Some(Ok(Frame::data(piece))))
@@ -272,7 +278,7 @@ mod tests {
     async fn the_client_is_waited_for_while_it_has_not_taken_what_there_was() {
         let streams = Streams::new();
         let waiting_since = || streams.state.lock().waiting_since();
-        // The work is ours; and so it is at first of the answer.
+        // Neither a running request nor a body that has not been polled yet is waiting for the client.
         let working = streams.open();
         let mut body = Watched::new(Payload::Whole(vec![7; 3 * UNSENT_MAX + 1].into()), streams.open());
         assert_eq!((waiting_since(), body.size_hint().exact()), (None, Some(3 * UNSENT_MAX as u64 + 1)));

@@ -1,10 +1,12 @@
-//! S3-compatible HTTP gateway: stateless, speaks S3 to clients and reaches the cluster through the client library.
+//! The S3-compatible HTTP gateway. It stores no state, and reaches the cluster through the client library.
+//!
+//! A request passes through these stages:
 //!
 //! ```text
-//!   connection ──▶ gate (auth/) ──▶ router (route/) ──▶ operation (op/) ──▶ response
-//!                    │ Verified          │ Op, Target       │ Body: ends only once it is verified (body/)
-//!                    ▼                   ▼                  ▼
-//!                 error.rs: the one map to S3's codes, written as XML (xml/)
+//!   connection ──▶ authentication (auth/) ──▶ routing (route/) ──▶ operation (op/) ──▶ response
+//!                    │ caller's identity        │ Op, Target         │ body ends only after it is verified (body/)
+//!                    ▼                          ▼                    ▼
+//!                 error.rs maps every failure to an S3 error code, which is returned as XML (xml/)
 //! ```
 
 mod access;

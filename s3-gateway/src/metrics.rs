@@ -1,11 +1,11 @@
-//! What is counted of requests. Handles are made once, so that counting costs a few additions.
+//! Request metrics. The handles are created once, so recording a request costs only a few additions.
 
 use http::StatusCode;
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
 use crate::route::Op;
 
-/// How a request ended, as a label.
+/// The values of the `result` label.
 const RESULTS: [&str; 3] = ["ok", "client_error", "server_error"];
 
 struct OfOne {
@@ -13,18 +13,18 @@ struct OfOne {
     seconds: Histogram,
 }
 
-/// Counters of every operation, and of requests that did not get as far as one.
+/// Metrics for each operation, and for requests that were not routed to an operation.
 pub(crate) struct Metrics {
     ops: Vec<OfOne>,
     none: OfOne,
-    /// Connections being served.
+    /// The number of open connections.
     pub connections: Gauge,
-    /// Requests that were told to slow down, since too many were worked on.
+    /// The number of requests that were rejected with `SlowDown` because `requests_max` was reached.
     pub refused: Counter,
 }
 
 impl Metrics {
-    /// Registers them; to be called once metrics are installed.
+    /// Registers the metrics. Call this after the metrics recorder is installed.
     pub fn new() -> Self {
         let of = |op: &'static str| OfOne {
             results: RESULTS.map(|result| counter!("ozone_s3g_requests_total", "op" => op, "result" => result)),
@@ -38,7 +38,7 @@ impl Metrics {
         }
     }
 
-    /// Counts a request whose status is known. The time does not hold that of sending a body.
+    /// Records a request once its status is known. `seconds` excludes the time to send the response body.
     pub fn count(&self, op: Option<Op>, status: StatusCode, seconds: f64) {
         let of = op.and_then(|op| self.ops.get(op as usize)).unwrap_or(&self.none);
         let result = match status.as_u16() {

@@ -1,5 +1,5 @@
-//! What belongs to an object besides its bytes: from the headers of a request to the OM's form, and back to the headers of an answer
-//! (S3 API, "PutObject", "GetObject"; S3 User Guide, "Working with object metadata").
+//! Converts object metadata from request headers to the OM's format, and back to response headers (S3 API, "PutObject",
+//! "GetObject"; S3 User Guide, "Working with object metadata").
 
 use std::collections::HashMap;
 
@@ -15,33 +15,33 @@ use crate::error::{S3Code, S3Error, S3Result};
 use crate::route::percent_decode;
 use crate::time::{iso_8601, parse_iso_8601};
 
-/// Prefix of the headers of user metadata.
+/// The prefix of user metadata headers.
 const USER_PREFIX: &str = "x-amz-meta-";
-/// The header of the storage class.
+/// The header that contains the storage class.
 pub(crate) const STORAGE_CLASS: &str = "x-amz-storage-class";
-/// The header of where a website sends browsers that ask for the object.
+/// The header that makes the bucket's website redirect requests for the object.
 pub(crate) const REDIRECT: &str = "x-amz-website-redirect-location";
-/// LIMIT: bytes of it (S3).
+/// LIMIT: maximum length of a redirect location in bytes, as in S3.
 const REDIRECT_MAX: usize = 2 << 10;
-/// Kept with an object, but not passed on to its copies.
+/// Headers that are stored with an object but are not inherited by its copies.
 pub(crate) const NOT_COPIED: [&str; 2] = [STORAGE_CLASS, REDIRECT];
-/// The header of tags.
+/// The header that contains an object's tags.
 pub(crate) const TAGGING: &str = "x-amz-tagging";
-/// The class of every object that names none.
+/// The default storage class.
 pub(crate) const STANDARD: &str = "STANDARD";
 const LOCK_MODE: HeaderName = HeaderName::from_static("x-amz-object-lock-mode");
 const LOCK_UNTIL: HeaderName = HeaderName::from_static("x-amz-object-lock-retain-until-date");
 const LEGAL_HOLD: HeaderName = HeaderName::from_static("x-amz-object-lock-legal-hold");
-/// Whether retentions of mode GOVERNANCE are passed by.
+/// The header that requests a bypass of retention in GOVERNANCE mode.
 pub(crate) static GOVERNANCE_BYPASS: HeaderName = HeaderName::from_static("x-amz-bypass-governance-retention");
-/// How many tags there are; what they are is another question.
+/// The response header that contains the number of tags. The tags themselves require a separate request.
 const TAGGING_COUNT: HeaderName = HeaderName::from_static("x-amz-tagging-count");
-/// S3's type of what has none.
+/// The content type that S3 returns for an object that has none.
 const DEFAULT_CONTENT_TYPE: &str = "binary/octet-stream";
-/// LIMIT: bytes of one standard header.
+/// LIMIT: maximum length of one standard header's value, in bytes.
 const STANDARD_HEADER_MAX: usize = 4 << 10;
 
-/// The standard headers that are kept, each with the query parameter that overrides it in an answer.
+/// The standard headers that are stored with an object, each with the query parameter that overrides it in a response.
 const STANDARD_HEADERS: [(HeaderName, &str); 6] = [
     (header::CACHE_CONTROL, "response-cache-control"),
     (header::CONTENT_DISPOSITION, "response-content-disposition"),
@@ -51,7 +51,7 @@ const STANDARD_HEADERS: [(HeaderName, &str); 6] = [
     (header::EXPIRES, "response-expires"),
 ];
 
-/// Storage classes that S3 knows.
+/// The storage classes that S3 defines.
 pub(crate) const STORAGE_CLASSES: [&str; 11] = [
     STANDARD,
     "REDUCED_REDUNDANCY",
@@ -66,16 +66,18 @@ pub(crate) const STORAGE_CLASSES: [&str; 11] = [
     "EXPRESS_ONEZONE",
 ];
 
-/// Reads headers and user metadata of an object to be.
+/// Parses the metadata of a new object from the request headers.
 ///
 /// # Errors
-/// `MetadataTooLarge` over 2 KiB of user metadata, `InvalidStorageClass`, `InvalidRedirectLocation`, `InvalidArgument` for a header too long.
+/// `MetadataTooLarge` if the user metadata exceeds 2 KiB, `InvalidArgument` if a header is too long,
+/// `InvalidStorageClass` or `InvalidRedirectLocation`.
 pub(crate) fn from_headers(headers: &HeaderMap) -> S3Result<om::ObjectMeta> {
     let mut meta = om::ObjectMeta::default();
     for (name, _) in &STANDARD_HEADERS {
         let Some(text) = joined(headers, name) else { continue };
         if text.len() > STANDARD_HEADER_MAX {
-            let message = format!("{name} of {} bytes; {STANDARD_HEADER_MAX} are the most", text.len());
+            let message =
+                format!("{name} is {} bytes long, which exceeds the maximum of {STANDARD_HEADER_MAX}", text.len());
             return Err(S3Error::invalid_argument(name.as_str(), b"", message));
         }
         if !text.is_empty() {
@@ -98,7 +100,7 @@ pub(crate) fn from_headers(headers: &HeaderMap) -> S3Result<om::ObjectMeta> {
         if size > USER_METADATA_MAX {
             return Err(S3Error::new(
                 S3Code::MetadataTooLarge,
-                format!("user metadata of more than {USER_METADATA_MAX} bytes"),
+                format!("user metadata exceeds the maximum of {USER_METADATA_MAX} bytes"),
             )
             .detail("MaxSizeAllowed", USER_METADATA_MAX.to_string()));
         }
@@ -107,13 +109,14 @@ pub(crate) fn from_headers(headers: &HeaderMap) -> S3Result<om::ObjectMeta> {
     Ok(meta)
 }
 
-/// The tags that a request's headers set, as parameters of a URL have them.
+/// Parses the `x-amz-tagging` header, which has the format of a URL query string.
 ///
 /// # Errors
-/// `InvalidArgument`, `InvalidTag`.
+/// `InvalidArgument` if the header is malformed, or `InvalidTag` if a tag is invalid or duplicated.
 pub(crate) fn tags(headers: &HeaderMap) -> S3Result<HashMap<String, String>> {
     let Some(text) = joined(headers, &HeaderName::from_static(TAGGING)) else { return Ok(HashMap::new()) };
-    let invalid = || S3Error::invalid_argument(TAGGING, text.as_bytes(), "tags are of the form name=value&name=value");
+    let invalid =
+        || S3Error::invalid_argument(TAGGING, text.as_bytes(), "tags must have the form name=value&name=value");
     let decode = |part: &[u8]| {
         let decoded = percent_decode(part, true).map_err(|_| invalid())?;
         String::from_utf8(decoded).map_err(|_| invalid())
@@ -123,14 +126,14 @@ pub(crate) fn tags(headers: &HeaderMap) -> S3Result<HashMap<String, String>> {
         let at = pair.iter().position(|byte| *byte == b'=').unwrap_or(pair.len());
         let value = decode(pair.get(at + 1..).unwrap_or_default())?;
         if tags.insert(decode(&pair[..at])?, value).is_some() {
-            return Err(S3Error::new(S3Code::InvalidTag, "a tag is there twice"));
+            return Err(S3Error::new(S3Code::InvalidTag, "duplicate tag key"));
         }
     }
     tag::check(tags.iter().map(|(name, value)| (name.as_str(), value.as_str())), OBJECT_TAGS_MAX)?;
     Ok(tags)
 }
 
-/// The number of a mode of retention.
+/// Parses the name of a retention mode into the number that the OM stores.
 pub(crate) fn lock_mode(name: &str) -> Option<u32> {
     match name {
         "GOVERNANCE" => Some(1),
@@ -139,12 +142,13 @@ pub(crate) fn lock_mode(name: &str) -> Option<u32> {
     }
 }
 
-/// And back.
+/// Returns the name of a retention mode.
 pub(crate) const fn lock_mode_name(mode: u32) -> &'static str {
     if mode == 1 { "GOVERNANCE" } else { "COMPLIANCE" }
 }
 
-/// Has a request's headers say of a lock what its document does, so that it is judged by that.
+/// Replaces a request's Object Lock headers with the values from its body, so that authorization evaluates those
+/// values.
 pub(crate) fn tell_lock(headers: &mut HeaderMap, lock: &om::Lock) {
     let is_retained = lock.mode != 0;
     let told = [
@@ -160,7 +164,7 @@ pub(crate) fn tell_lock(headers: &mut HeaderMap, lock: &om::Lock) {
     }
 }
 
-/// Until when the object cannot be deleted, where the request says so.
+/// Parses the retention and legal hold headers. Returns `None` if the request sets neither.
 fn lock(headers: &HeaderMap) -> S3Result<Option<om::Lock>> {
     let [mode, until, hold] = [LOCK_MODE, LOCK_UNTIL, LEGAL_HOLD].map(|name| (joined(headers, &name), name));
     let invalid = |(text, name): &(Option<String>, HeaderName), why: &'static str| {
@@ -169,8 +173,8 @@ fn lock(headers: &HeaderMap) -> S3Result<Option<om::Lock>> {
     };
     let (mode, until_ms) = match (mode.0.as_deref().map(lock_mode), until.0.as_deref().map(parse_iso_8601)) {
         (None, None) => (0, 0),
-        (Some(None), _) => return invalid(&mode, "the mode is GOVERNANCE or COMPLIANCE"),
-        (_, Some(None)) => return invalid(&until, "a date such as 2030-01-01T00:00:00Z is needed"),
+        (Some(None), _) => return invalid(&mode, "the retention mode must be GOVERNANCE or COMPLIANCE"),
+        (_, Some(None)) => return invalid(&until, "the retain-until date must look like 2030-01-01T00:00:00Z"),
         (Some(Some(mode)), Some(Some(until_ms))) => (mode, until_ms),
         _ => {
             return invalid(
@@ -183,23 +187,25 @@ fn lock(headers: &HeaderMap) -> S3Result<Option<om::Lock>> {
         None => None,
         Some("ON") => Some(true),
         Some("OFF") => Some(false),
-        Some(_) => return invalid(&hold, "a legal hold is ON or OFF"),
+        Some(_) => return invalid(&hold, "the legal hold status must be ON or OFF"),
     };
     Ok((mode != 0 || held.is_some()).then_some(om::Lock { mode, until_ms, held }))
 }
 
-/// The class that a request names; `None` where it is the usual one.
+/// Parses the storage class header. Returns `None` for the default class.
 fn storage_class(headers: &HeaderMap) -> S3Result<Option<String>> {
     match joined(headers, &HeaderName::from_static(STORAGE_CLASS)) {
         None => Ok(None),
         Some(class) if class == STANDARD => Ok(None),
         Some(class) if STORAGE_CLASSES.contains(&class.as_str()) => Ok(Some(class)),
-        Some(class) => Err(S3Error::new(S3Code::InvalidStorageClass, "the storage class is not one of S3's")
-            .detail("StorageClassRequested", class)),
+        Some(class) => {
+            Err(S3Error::new(S3Code::InvalidStorageClass, "unknown storage class")
+                .detail("StorageClassRequested", class))
+        }
     }
 }
 
-/// Where a request wants browsers sent: to a path of the site, or to a URL.
+/// Parses the website redirect header, which contains a path on the same site or a URL.
 fn redirect(headers: &HeaderMap) -> S3Result<Option<String>> {
     let location = joined(headers, &HeaderName::from_static(REDIRECT));
     let Some(location) = location.filter(|text| !text.is_empty()) else { return Ok(None) };
@@ -207,13 +213,13 @@ fn redirect(headers: &HeaderMap) -> S3Result<Option<String>> {
         || !["/", "http://", "https://"].into_iter().any(|start| location.starts_with(start))
     {
         let message =
-            format!("a redirect begins with `/`, `http://` or `https://`, and has at most {REDIRECT_MAX} bytes");
+            format!("the redirect must start with `/`, `http://` or `https://` and be at most {REDIRECT_MAX} bytes");
         return Err(S3Error::new(S3Code::InvalidRedirectLocation, message));
     }
     Ok(Some(location))
 }
 
-/// A header's values as one text. What is not UTF-8 is read as Latin-1, as HTTP once had it.
+/// Joins all values of a header with commas. A value that is not UTF-8 is decoded as Latin-1, HTTP's legacy encoding.
 fn joined(headers: &HeaderMap, name: &HeaderName) -> Option<String> {
     let mut text: Option<String> = None;
     for value in headers.get_all(name) {
@@ -230,10 +236,11 @@ fn joined(headers: &HeaderMap, name: &HeaderName) -> Option<String> {
     text
 }
 
-/// Sets the headers that show an object's metadata. `overrides` gives the value of a `response-*` parameter.
+/// Writes an object's metadata to the response headers. `overrides` returns the value of a `response-*` query
+/// parameter.
 ///
 /// # Errors
-/// `InvalidArgument` where an override cannot be a header.
+/// `InvalidArgument` if an override is not a valid header value.
 pub(crate) fn to_headers<'q>(
     meta: Option<&om::ObjectMeta>,
     overrides: impl Fn(&str) -> Option<&'q [u8]>,
@@ -242,7 +249,7 @@ pub(crate) fn to_headers<'q>(
     for (name, parameter) in STANDARD_HEADERS {
         if let Some(text) = overrides(parameter) {
             let value = HeaderValue::from_bytes(text).map_err(|_| {
-                S3Error::invalid_argument(parameter, text, "it holds characters that no header may have")
+                S3Error::invalid_argument(parameter, text, "the value contains characters that are invalid in a header")
             })?;
             out.insert(name, value);
         } else if let Some(text) = meta.and_then(|meta| meta.headers.get(name.as_str())) {
@@ -273,7 +280,8 @@ pub(crate) fn to_headers<'q>(
     let mut user: Vec<(&String, &String)> = meta.user.iter().collect();
     user.sort_unstable();
     for (name, text) in user {
-        // Keys written without S3 may have names that no header can have; S3 counts those (GetObject, "x-amz-missing-meta").
+        // A key that was not written through S3 can have metadata names that are invalid in a header. They are skipped.
+        // S3 reports their number (GetObject, "x-amz-missing-meta").
         match HeaderName::from_bytes(format!("{USER_PREFIX}{name}").as_bytes()) {
             Ok(name) if text.is_ascii() => insert(out, name, text),
             Ok(name) => insert(out, name, &rfc2047(text)),
@@ -283,19 +291,20 @@ pub(crate) fn to_headers<'q>(
     Ok(())
 }
 
-/// Text that came in a header goes out in one; what else the OM may hold is left out.
+/// Inserts a header, unless `text` is not a valid header value. Text that arrived in a header is always valid, but the
+/// OM can store other text too.
 fn insert(out: &mut HeaderMap, name: HeaderName, text: &str) {
     if let Ok(value) = HeaderValue::from_bytes(text.as_bytes()) {
         out.insert(name, value);
     }
 }
 
-/// Text beyond ASCII as S3 answers it.
+/// Encodes non-ASCII text as an RFC 2047 encoded word, as S3 does.
 fn rfc2047(text: &str) -> String {
     format!("=?UTF-8?B?{}?=", BASE64.encode(text))
 }
 
-/// The storage class as listings show it.
+/// Returns an object's storage class, as shown in listings.
 pub(crate) fn class_of(meta: Option<&om::ObjectMeta>) -> &str {
     meta.and_then(|meta| meta.headers.get(STORAGE_CLASS)).map_or(STANDARD, String::as_str)
 }

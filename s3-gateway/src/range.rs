@@ -1,22 +1,22 @@
-//! The `Range` header of reads and the range of copied parts (RFC 9110 §14; S3 API, "GetObject", "UploadPartCopy").
+//! Parsing of the `Range` and `x-amz-copy-source-range` headers (RFC 9110 §14; S3 API, "GetObject", "UploadPartCopy").
 
 use std::ops::Range;
 
-/// What a read asks for. Forms that S3 does not serve (several ranges, other units, nonsense) are as if they were not there.
+/// The byte range that a read requests. As in S3, multiple ranges, other units and malformed ranges are ignored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ByteRange {
-    /// From a byte to another one, both included; without the second to the end.
+    /// The first and last byte, both inclusive. Without a last byte, the range extends to the end of the object.
     From(u64, Option<u64>),
-    /// The last so many bytes.
+    /// The given number of bytes at the end of the object.
     Last(u64),
 }
 
-/// A range of which the object has no byte.
+/// The error for a range that contains no byte of the object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct NotSatisfiable;
 
 impl ByteRange {
-    /// Reads a `Range` header; `None` = the whole object.
+    /// Parses a `Range` header. Returns `None` if the header is to be ignored, so that the whole object is read.
     pub fn parse(header: &str) -> Option<Self> {
         let (unit, spec) = header.trim().split_once('=')?;
         if !unit.trim().eq_ignore_ascii_case("bytes") {
@@ -34,10 +34,10 @@ impl ByteRange {
         (first <= last).then_some(Self::From(first, Some(last)))
     }
 
-    /// The bytes of an object of `length` that it means.
+    /// Returns the offsets that this range selects in an object of `length` bytes.
     ///
     /// # Errors
-    /// [`NotSatisfiable`] where there is none: it starts at or behind the end, or asks for the last 0.
+    /// [`NotSatisfiable`] if the range selects no bytes: it starts at or after the end, or requests the last 0 bytes.
     pub fn resolve(self, length: u64) -> Result<Range<u64>, NotSatisfiable> {
         match self {
             Self::From(first, _) if first >= length => Err(NotSatisfiable),
@@ -48,14 +48,15 @@ impl ByteRange {
     }
 }
 
-/// Reads an `x-amz-copy-source-range` header: both ends must be there and in order.
+/// Parses an `x-amz-copy-source-range` header. Both ends must be present and in order.
 pub(crate) fn parse_copy_range(header: &str) -> Option<Range<u64>> {
     let (first, last) = header.strip_prefix("bytes=")?.split_once('-')?;
     let (first, last) = (number(first)?, number(last)?);
     (first <= last && last < u64::MAX).then(|| first..last + 1)
 }
 
-/// Digits only: `u64::from_str` takes a sign too. More than fit mean "beyond every object".
+/// Parses a number that consists only of digits, unlike `u64::from_str`, which also accepts a sign. A number that
+/// overflows becomes `u64::MAX`, which is beyond the end of every object.
 fn number(text: &str) -> Option<u64> {
     if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;

@@ -1,4 +1,4 @@
-//! What operations answer with.
+//! The responses that operations return, and their bodies.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,38 +18,39 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 use crate::error::{S3Error, S3Result};
 
 const XML: HeaderValue = HeaderValue::from_static("application/xml");
-/// How long an answer that may take long is waited for before its status goes out,
+/// How long to wait for a slow operation before the response status is sent.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// and how often white space follows, so that nobody takes the connection for dead: AWS's SDK for C++, which pyarrow has, does so after 3 s.
+/// How often whitespace is sent after that, so that the client does not time out. The AWS SDK for C++, which pyarrow
+/// uses, times out after 3 seconds.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
 
-/// Status, headers and body of an answer. The server adds request ids, date and length.
+/// An operation's response. The server adds the request ID, date and length headers.
 pub(crate) struct Response {
-    /// The status.
+    /// The HTTP status.
     pub status: StatusCode,
-    /// The headers.
+    /// The response headers.
     pub headers: HeaderMap,
-    /// The body.
+    /// The response body.
     pub body: Payload,
 }
 
 impl Response {
-    /// An answer without a body.
+    /// Creates a response without a body.
     pub fn new(status: StatusCode) -> Self {
         Self { status, headers: HeaderMap::with_capacity(16), body: Payload::Empty }
     }
 
-    /// 200 without a body.
+    /// Creates a `200 OK` response without a body.
     pub fn ok() -> Self {
         Self::new(StatusCode::OK)
     }
 
-    /// 204.
+    /// Creates a `204 No Content` response.
     pub fn no_content() -> Self {
         Self::new(StatusCode::NO_CONTENT)
     }
 
-    /// 200 with a document.
+    /// Creates a `200 OK` response with an XML document.
     pub fn xml(document: Bytes) -> Self {
         let mut response = Self::ok();
         response.headers.insert(header::CONTENT_TYPE, XML);
@@ -57,47 +58,49 @@ impl Response {
         response
     }
 
-    /// The same with a header.
+    /// Sets a header.
     pub fn header(mut self, name: HeaderName, value: HeaderValue) -> Self {
         self.headers.insert(name, value);
         self
     }
 
-    /// The same with a header whose value is `text`.
+    /// Sets a header to a text value.
     ///
     /// # Errors
-    /// `InternalError` where it holds control characters, which no request could have brought.
+    /// `InternalError` if `text` contains control characters, which cannot have come from a request header.
     pub fn text(self, name: HeaderName, text: &str) -> S3Result<Self> {
         let value =
             HeaderValue::from_str(text).or_else(|_| HeaderValue::from_bytes(text.as_bytes())).map_err(|_| {
-                S3Error::from(Error::internal(format!("the value of header {name} holds control characters")))
+                S3Error::from(Error::internal(format!("the value of header {name} contains control characters")))
             })?;
         Ok(self.header(name, value))
     }
 
-    /// The same with a header whose value is a number.
+    /// Sets a header to a numeric value.
     pub fn number(self, name: HeaderName, number: u64) -> Self {
         self.header(name, HeaderValue::from(number))
     }
 
-    /// The same with bytes at hand as its body.
+    /// Sets an in-memory body.
     pub fn bytes(mut self, bytes: Bytes) -> Self {
         self.body = Payload::Whole(bytes);
         self
     }
 
-    /// The same with a body that begins with `first` and goes on with what `rest` gives. `flow` limits the read-ahead of `rest`.
+    /// Sets a streaming body that consists of `first` followed by `rest`. `flow` limits the read-ahead of `rest`.
     pub fn stream(mut self, first: Bytes, rest: Box<dyn Pieces>, flow: Flow) -> Self {
         self.body = Payload::Pieces { first, rest, flow: Box::new(flow) };
         self
     }
 
-    /// The outcome of work of the request `id` that may take long. Where it has not ended within seconds, 200 goes out, then white space now and then, and at
-    /// the end the document of the outcome, be it an error (S3 API Reference, "CompleteMultipartUpload"). Documents must begin
-    /// with [`crate::xml::document`]'s declaration, which goes out first.
+    /// Runs `work`, a potentially slow operation of the request `id`, and keeps the connection alive meanwhile.
+    ///
+    /// If `work` does not finish within a few seconds, the response has the status 200, and its body is periodic
+    /// whitespace followed by the result or error document (S3 API Reference, "CompleteMultipartUpload"). The XML
+    /// declaration is sent first, so documents must start with the declaration that [`crate::xml::document`] writes.
     ///
     /// # Errors
-    /// Those of the work, where it ends soon.
+    /// The error of `work`, if it fails before the status is sent.
     pub async fn eventually(id: Arc<str>, mut work: BoxFuture<'static, S3Result<Self>>) -> S3Result<Self> {
         if let Ok(outcome) = tokio::time::timeout(PATIENCE, &mut work).await {
             return outcome;
@@ -111,30 +114,31 @@ impl Response {
     }
 }
 
-/// Bytes that come piece by piece, such as those of a key.
+/// A stream of bytes of known length, such as the data of an object.
 pub(crate) trait Pieces: Send {
-    /// The next bytes, never none; `None` behind the last.
+    /// Polls for the next fragment, which is never empty. Returns `None` at the end of the stream.
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Error>>;
-    /// Bytes still to come.
+    /// Returns the number of bytes that remain.
     fn remaining(&self) -> u64;
     /// Limits the read-ahead; see `KeyReader::set_window`.
     fn set_window(&mut self, _bytes: u64) {}
 }
 
-/// The body of an answer.
+/// A response body.
 pub(crate) enum Payload {
-    /// Nothing.
+    /// No body.
     Empty,
-    /// Bytes at hand.
+    /// A body that is completely in memory.
     Whole(Bytes),
-    /// Bytes that come as they are read.
+    /// A body that is sent while it is being read.
     Pieces { first: Bytes, rest: Box<dyn Pieces>, flow: Box<Flow> },
-    /// See [`Response::eventually`].
+    /// The result of an operation that is still running. See [`Response::with_keep_alive`].
     Later { id: Arc<str>, work: BoxFuture<'static, S3Result<Response>>, ticks: Box<Interval>, declared: bool },
 }
 
 impl Payload {
-    /// Notes that the client has not taken the last bytes yet. For connections that do not poll a stalled body.
+    /// Records that the client has not read the previous bytes yet. Used by connections that do not poll a stalled
+    /// body.
     pub fn still_sending(&mut self) {
         if let Self::Pieces { rest, flow, .. } = self {
             flow.still_sending();
@@ -142,7 +146,7 @@ impl Payload {
         }
     }
 
-    /// Its bytes; `None` where that shows only as it goes out.
+    /// Returns the body's length in bytes, or `None` if it is not known in advance.
     pub fn length(&self) -> Option<u64> {
         http_body::Body::size_hint(self).exact()
     }
@@ -166,7 +170,7 @@ impl http_body::Body for Payload {
                 let writable = flow.poll_send(cx);
                 rest.set_window(flow.window());
                 ready!(writable);
-                // After an error the connection breaks: the client must not take what came for the whole.
+                // An error aborts the response, so that the client cannot mistake a partial body for a complete one.
                 let next = if first.is_empty() { ready!(rest.poll_next(cx))? } else { Some(std::mem::take(first)) };
                 let Some(bytes) = next else {
                     *this = Self::Empty;
@@ -207,7 +211,7 @@ impl http_body::Body for Payload {
     }
 }
 
-/// The document of an outcome whose status has gone out already.
+/// Returns the result or error document of a deferred response, without the XML declaration that was already sent.
 fn last_words(outcome: S3Result<Response>, id: &str) -> Bytes {
     let document = match outcome {
         Ok(Response { body: Payload::Whole(document), .. }) => document,

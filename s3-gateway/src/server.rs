@@ -1,4 +1,4 @@
-//! Puts a gateway together: listeners, status, the way to the cluster; and takes it down in order.
+//! S3 gateway startup and orderly shutdown: the listeners, the status server and the cluster client.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,11 +22,12 @@ use crate::encryption::{Keys, find_kms};
 use crate::gateway::Gateway;
 use crate::tls::Certificate;
 
-/// What continuation tokens' key is derived for.
+/// Label with which the key for continuation tokens is derived from the cluster secret.
 const TOKEN_PURPOSE: &[u8] = b"ozone s3 listing token v1";
-/// And that of temporary credentials.
+/// Label with which the key for STS sessions is derived from the cluster secret.
 const SESSION_PURPOSE: &[u8] = b"ozone s3 session v1";
-/// And SSE-S3's master key. Never to be changed: objects are lost with it.
+/// Label with which the SSE-S3 master key is derived from the cluster secret. Never change it: existing encrypted
+/// objects would become unreadable.
 const MASTER_KEY_PURPOSE: &[u8] = b"ozone s3 master key v1";
 
 /// A running gateway.
@@ -40,25 +41,26 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// Where S3 is served without TLS, if it is.
+    /// Returns the address of the plain HTTP endpoint, if it is enabled.
     pub const fn address(&self) -> Option<SocketAddr> {
         self.address
     }
 
-    /// Where S3 is served over TLS, if it is.
+    /// Returns the address of the HTTPS endpoint, if it is enabled.
     pub const fn tls_address(&self) -> Option<SocketAddr> {
         self.tls_address
     }
 
-    /// Where metrics and health are.
+    /// Returns the address of the metrics and health endpoints.
     pub const fn http_address(&self) -> SocketAddr {
         self.http_address
     }
 
-    /// Returns when all has ended: after the token given to the start was cancelled. Requests under way have `drain_timeout` to end.
+    /// Waits until the gateway has stopped. It stops when the token passed to [`start`] is cancelled, and gives
+    /// in-flight requests `drain_timeout` to finish.
     ///
     /// # Errors
-    /// None today; the form is that of every role.
+    /// Never fails. The signature matches that of the other roles.
     pub async fn join(self) -> Result<(), Error> {
         wait_for_shutdown(&self.shutdown, &self.tasks).await;
         self.gateway.http2_requests.join().await;
@@ -68,10 +70,10 @@ impl Handle {
     }
 }
 
-/// Starts a gateway of the cluster that `secret` belongs to. It needs no answer from the cluster to start.
+/// Starts a gateway for the cluster that `secret` belongs to. The cluster does not have to be reachable.
 ///
 /// # Errors
-/// Settings that are not valid, a certificate that does not fit its key; an address that cannot be bound.
+/// Fails if a setting is invalid, the certificate does not match its key, or an address cannot be bound.
 pub async fn start(
     config: Config,
     secret: ClusterSecret,
@@ -115,10 +117,11 @@ pub async fn start(
     }
     tasks.spawn(gateway.clone().deliver_logs(shutdown.clone()));
     tasks.spawn(health::serve(http, gateway.client.clone(), shutdown.clone()));
-    tracing::info!(?address, ?tls_address, %http_address, "S3 gateway serves");
+    tracing::info!(?address, ?tls_address, %http_address, "S3 gateway started");
     Ok(Handle { address, tls_address, http_address, tasks, shutdown, gateway })
 }
 
+/// Returns a function that fetches an access key's secret from the OM.
 fn lookup(client: Client, timeout: Duration) -> Lookup {
     Box::new(move |ask| {
         let client = client.clone();

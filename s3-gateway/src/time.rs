@@ -1,6 +1,7 @@
-//! Points in time as S3's clients write them: HTTP dates, ISO 8601 in documents, the basic form in signatures.
+//! Parsing and formatting of S3's timestamps: HTTP dates in headers, ISO 8601 in XML documents, and the ISO 8601 basic
+//! format in signatures.
 //!
-//! All are UTC. Milliseconds since 1970 are the domain's form.
+//! All timestamps are in UTC. Internally they are milliseconds since the Unix epoch.
 //!
 //! This module does not use `httpdate` or `chrono`, because they accept and produce different dates:
 //!
@@ -12,7 +13,7 @@ use ozone_common::time::Utc;
 
 const DAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"]; // 1970 began on a Thursday
 const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-/// `Sun, 06 Nov 1994 08:49:37 GMT` (RFC 9110): `Last-Modified`. Milliseconds are cut off.
+/// Formats an HTTP date (RFC 9110), such as `Sun, 06 Nov 1994 08:49:37 GMT`. Milliseconds are truncated.
 pub(crate) fn http_date(ms: u64) -> String {
     let Utc { year, month, day, hour, minute, second, .. } = Utc::from_ms(ms);
     let name = DAYS[(ms / 86_400_000 % 7) as usize];
@@ -20,12 +21,12 @@ pub(crate) fn http_date(ms: u64) -> String {
     format!("{name}, {day:02} {month} {year:04} {hour:02}:{minute:02}:{second:02} GMT")
 }
 
-/// `1994-11-06T08:49:37.000Z`: documents.
+/// Formats a timestamp for XML documents, such as `1994-11-06T08:49:37.000Z`.
 pub(crate) fn iso_8601(ms: u64) -> String {
     Utc::from_ms(ms).to_string()
 }
 
-/// Reads `20130524T000000Z`, the form of `x-amz-date`. `None` where it is malformed.
+/// Parses an `x-amz-date` value, such as `20130524T000000Z`. Returns `None` if it is malformed.
 pub(crate) fn parse_amz_date(text: &[u8]) -> Option<u64> {
     if text.len() != 16 || text[8] != b'T' || text[15] != b'Z' {
         return None;
@@ -36,7 +37,8 @@ pub(crate) fn parse_amz_date(text: &[u8]) -> Option<u64> {
     Utc { year: number(&text[0..4])?, month, day, hour, minute, second, millisecond: 0 }.to_ms()
 }
 
-/// Reads `2013-05-24T00:00:00.000Z`, the form of documents, also without a fraction of a second, and a date alone, which is its midnight. `None` where it is malformed.
+/// Parses a timestamp from an XML document, such as `2013-05-24T00:00:00.000Z`. The fraction is optional, and a date
+/// without a time means midnight. Returns `None` if the text is malformed.
 pub(crate) fn parse_iso_8601(text: &str) -> Option<u64> {
     let (date, time) = text.split_once('T').unwrap_or((text, "00:00:00Z"));
     let time = time.strip_suffix('Z').or_else(|| time.strip_suffix("+00:00"))?;
@@ -46,7 +48,7 @@ pub(crate) fn parse_iso_8601(text: &str) -> Option<u64> {
         fields?.try_into().ok()
     };
     let ([year, month, day], [hour, minute, second]) = (fields(date, '-')?, fields(time, ':')?);
-    // Clients tell microseconds; what is below a millisecond is cut off.
+    // Clients send microseconds, which are truncated to milliseconds.
     let is_number = !fraction.is_empty() && fraction.bytes().all(|digit| digit.is_ascii_digit());
     let millisecond = number(format!("{fraction:0<3}").get(..3).filter(|_| is_number)?.as_bytes())? as u16;
     let small = |field: u64| u8::try_from(field).ok();
@@ -54,13 +56,13 @@ pub(crate) fn parse_iso_8601(text: &str) -> Option<u64> {
     Utc { year, month, day, hour, minute: small(minute)?, second: small(second)?, millisecond }.to_ms()
 }
 
-/// Reads an HTTP date (RFC 9110 §5.6.7: the preferred form and the two obsolete ones). `None` where it is malformed; conditions
-/// with such a date are ignored.
+/// Parses an HTTP date in the preferred format or either obsolete format (RFC 9110 §5.6.7). Returns `None` if it is
+/// malformed, in which case the caller ignores the condition.
 pub(crate) fn parse_http_date(text: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(text).ok()?.trim();
     let fields: Vec<&str> = text.split([' ', '-', ',']).filter(|field| !field.is_empty()).collect();
     let (day, month, year, time) = match fields[..] {
-        // The last is what is left of "-0000", which Python's clients send.
+        // Python clients send "-0000", which the split above turns into "0000".
         [_, day, month, year, time, "GMT" | "UTC" | "+0000" | "0000"] => (day, month, year, time),
         [_, month, day, time, year] => (day, month, year, time),
         _ => return None,

@@ -1,7 +1,7 @@
-//! The certificate that clients are shown, read again whenever its files change.
+//! The gateway's TLS certificate, which is reloaded whenever its files change.
 //!
-//! Whoever renews it replaces two files one after the other, perhaps with a slip. So what is on disk counts only once it is a pair that fits;
-//! until then the last such pair goes on.
+//! A renewal replaces the certificate and key files one after the other, and may go wrong. The gateway therefore keeps
+//! using the last valid pair until the files on disk match again.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,15 +18,15 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_util::sync::CancellationToken;
 
-/// HTTP/2 by its name in ALPN (RFC 9113 §3.2).
+/// The ALPN protocol ID of HTTP/2 (RFC 9113 §3.2).
 pub(crate) const HTTP_2: &[u8] = b"h2";
 const HTTP_1: &[u8] = b"http/1.1";
-/// How often the files are looked at.
+/// How often the files are checked for changes.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
-/// How often a pair that does not fit is complained about.
+/// Minimum interval between log messages about a failed reload, in milliseconds.
 const COMPLAINT_INTERVAL_MS: u64 = 60_000;
 
-/// A certificate and its key, as they are on disk and in use.
+/// A certificate chain and private key that can be reloaded from disk.
 pub(crate) struct Certificate {
     disk: Arc<dyn Disk>,
     chain: PathBuf,
@@ -35,31 +35,31 @@ pub(crate) struct Certificate {
 }
 
 struct Used {
-    /// The files' bytes.
+    /// The contents of the certificate file and the key file.
     pair: [Vec<u8>; 2],
     config: Arc<ServerConfig>,
 }
 
 impl Certificate {
-    /// Reads the chain, the server's own certificate first, and its key, both PEM.
+    /// Loads a certificate chain, which starts with the server's certificate, and its private key from PEM files.
     ///
     /// # Errors
-    /// `InvalidArgument` that names the file and what is wrong with it.
+    /// `InvalidArgument`, with a message that names the file and the problem.
     pub fn load(disk: Arc<dyn Disk>, chain: &Path, key: &Path) -> Result<Self, Error> {
         let pair = read(&*disk, chain, key)?;
         let used = Mutex::new(Used { config: configure(&pair, chain, key)?, pair });
         Ok(Self { disk, chain: chain.to_owned(), key: key.to_owned(), used })
     }
 
-    /// For handshakes from now on.
+    /// Returns a TLS acceptor that uses the current certificate.
     pub fn acceptor(&self) -> TlsAcceptor {
         self.used.lock().config.clone().into()
     }
 
-    /// Takes what the files hold now, and tells whether that is something new.
+    /// Reloads the files and returns whether they have changed.
     ///
     /// # Errors
-    /// As [`Certificate::load`]; the pair in use stays then.
+    /// The same as [`Certificate::load`]. On error, the current certificate stays in use.
     pub fn refresh(&self) -> Result<bool, Error> {
         let pair = read(&*self.disk, &self.chain, &self.key)?;
         if self.used.lock().pair == pair {
@@ -70,7 +70,7 @@ impl Certificate {
         Ok(true)
     }
 
-    /// Refreshes it now and then until `shutdown`.
+    /// Reloads the files periodically until `shutdown` is cancelled.
     pub async fn keep_fresh(self: Arc<Self>, shutdown: CancellationToken) {
         let complaints = RateLimit::every_ms(COMPLAINT_INTERVAL_MS);
         let broken = metrics::gauge!("ozone_s3g_certificate_broken");
@@ -82,11 +82,11 @@ impl Certificate {
             match refreshed {
                 Ok(false) => {}
                 Ok(true) => {
-                    tracing::info!(certificate = %self.chain.display(), "a new certificate is shown from now on")
+                    tracing::info!(certificate = %self.chain.display(), "reloaded the TLS certificate")
                 }
                 Err(error) => {
                     if complaints.pass().is_some() {
-                        tracing::error!(%error, "the certificate's files are of no use: the last good one goes on until it expires");
+                        tracing::error!(%error, "failed to reload the TLS certificate; still using the previous one");
                     }
                 }
             }
@@ -94,10 +94,10 @@ impl Certificate {
     }
 }
 
-/// The cryptography that the rest of the project uses.
+/// Returns the `ring` crypto provider, which the rest of the project also uses.
 #[expect(
     deprecated,
-    reason = "it has no post-quantum key exchange yet; the one that has is a second cryptographic library, in C"
+    reason = "ring has no post-quantum key exchange yet, but the alternative would add a second crypto library, in C"
 )]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
@@ -118,16 +118,18 @@ fn configure([chain, key]: &[Vec<u8>; 2], chain_path: &Path, key_path: &Path) ->
     let chain: Vec<_> =
         CertificateDer::pem_slice_iter(chain).collect::<Result<_, _>>().map_err(|error| of_chain(&error))?;
     if chain.is_empty() {
-        return Err(of_chain(&"it holds no certificate in PEM"));
+        return Err(of_chain(&"the file contains no PEM certificate"));
     }
     let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| wrong("s3.tls_key", key_path, &error))?;
     let config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .and_then(|config| config.with_no_client_auth().with_single_cert(chain, key));
-    let mut config = config.map_err(|error| of_chain(&format_args!("with `{}`: {error}", key_path.display())))?;
+    let mut config =
+        config.map_err(|error| of_chain(&format_args!("cannot be used with key `{}`: {error}", key_path.display())))?;
     config.alpn_protocols = vec![HTTP_2.to_vec(), HTTP_1.to_vec()];
-    // Clients that come back are spared a signature, however many there are.
-    config.ticketer = ring::Ticketer::new().map_err(|error| Error::internal(format!("keys for tickets: {error}")))?;
+    // Session tickets let any number of returning clients resume without a new signature.
+    config.ticketer = ring::Ticketer::new()
+        .map_err(|error| Error::internal(format!("failed to create TLS session ticket keys: {error}")))?;
     Ok(Arc::new(config))
 }
 
@@ -137,10 +139,10 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// Names of the files in tests.
+    /// The paths of the certificate file and the key file in tests.
     pub(crate) const FILES: [&str; 2] = ["/tls/chain.pem", "/tls/key.pem"];
 
-    /// A fresh certificate for `localhost` and its key, PEM.
+    /// Generates a self-signed certificate for `localhost` and its key, both in PEM format.
     pub(crate) fn pair() -> [String; 2] {
         let made = rcgen::generate_simple_self_signed(["localhost".to_owned(), "*.localhost".to_owned()]).unwrap();
         [made.cert.pem(), made.signing_key.serialize_pem()]

@@ -1,4 +1,4 @@
-//! What lies below the requests: TLS, HTTP/2, and too many of them at once.
+//! Transport-level tests: TLS, HTTP/2 and overload.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ async fn http2(stream: impl Stream + 'static) -> Http2 {
     requests
 }
 
-/// The call as HTTP/2 has it: the host stands in the target.
+/// Converts a call to an HTTP/2 request, which has the host in its URI instead of a `Host` header.
 fn request(call: &Call) -> Request<Full<Bytes>> {
     let (signed, signature) = call.signature();
     let mut request = Request::builder().method(call.method);
@@ -68,7 +68,7 @@ async fn http2_serves_what_http1_does() {
     for (n, (status, body)) in gets.into_iter().enumerate() {
         assert!(status == 200 && body == big[..big.len() / (n + 1)], "{n}");
     }
-    // The host is the one that was signed, and names the bucket.
+    // The authority must match the signed host, and selects the bucket.
     assert_eq!(ask(&requests, call("HEAD", "/3").header("host", "bucket.localhost:9878")).await.0, 200);
     let mut forged = request(&call("GET", "/3"));
     *forged.uri_mut() = "https://bucket.localhost/3".parse().unwrap();
@@ -96,9 +96,9 @@ async fn a_client_of_http2_cannot_hold_up_more_than_one_of_http1() {
         }
     })
     .await
-    .expect("an idle connection is closed");
+    .expect("an idle connection should be closed");
 
-    // An answer that nobody reads, beside others that are read.
+    // The client leaves one response unread while it keeps reading others.
     let requests = connect().await;
     let unread = requests.clone().send_request(request(&call("GET", "/bucket/big"))).await.unwrap();
     while !requests.is_closed() && begun.elapsed() < LIMIT {
@@ -107,9 +107,9 @@ async fn a_client_of_http2_cannot_hold_up_more_than_one_of_http1() {
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    assert!(unread.into_body().collect().await.is_err(), "it is broken off");
+    assert!(unread.into_body().collect().await.is_err(), "the unread response should be aborted");
 
-    // A head that does not end: a HEADERS frame without END_HEADERS.
+    // The request headers never end: the HEADERS frame lacks END_HEADERS.
     let mut client = server.connect().await;
     client.send(PREFACE).await;
     client.send(&frame(4, 0, 0, &[])).await;
@@ -119,7 +119,7 @@ async fn a_client_of_http2_cannot_hold_up_more_than_one_of_http1() {
     server.stop().await;
 }
 
-/// RFC 9113 §4.1.
+/// Encodes an HTTP/2 frame (RFC 9113 §4.1).
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = &(payload.len() as u32).to_be_bytes()[1..];
     [length, &[kind, flags], &stream.to_be_bytes(), payload].concat()
@@ -131,13 +131,13 @@ async fn who_opens_streams_only_to_reset_them_is_shown_out() {
     let mut client = server.connect().await;
     let mut flood = [PREFACE.to_vec(), frame(4, 0, 0, &[])].concat();
     for stream in (1..2000).step_by(2) {
-        // GET / of https, by the static table of HPACK; then CANCEL.
+        // Send `GET /` with the https scheme, encoded with HPACK's static table, then reset the stream with CANCEL.
         flood.extend_from_slice(&frame(1, 0b101, stream, &[0x82, 0x84, 0x87]));
         flood.extend_from_slice(&frame(3, 0, stream, &8_u32.to_be_bytes()));
     }
     client.send(&flood).await;
     assert!(client.is_closed().await);
-    // GOAWAY with ENHANCE_YOUR_CALM.
+    // Expect a GOAWAY frame with the error code ENHANCE_YOUR_CALM.
     let told = client.received();
     let goaway = told.windows(17).find(|bytes| bytes[..5] == [0, 0, bytes[2], 7, 0] && bytes[13..17] == [0, 0, 0, 11]);
     assert!(goaway.is_some(), "{told:?}");
@@ -194,7 +194,7 @@ async fn tls_carries_both_versions_and_a_new_certificate_needs_no_restart() {
     let old = http2(old).await;
     assert_eq!(ask(&old, call("GET", "/bucket/k")).await.1, "over TLS");
     assert!(tls(address, &first[0], &["smtp"]).await.is_err());
-    assert!(tls(address, &second[0], &[]).await.is_err(), "another certificate is trusted");
+    assert!(tls(address, &second[0], &[]).await.is_err(), "the client trusts only a different certificate");
 
     show(&second);
     assert!(certificate.refresh().unwrap());
@@ -202,16 +202,16 @@ async fn tls_carries_both_versions_and_a_new_certificate_needs_no_restart() {
     let mut client = Client::over(tls(address, &second[0], &[]).await.unwrap());
     assert_eq!(client.ask(&call("HEAD", "/bucket").bytes()).await.status, 200);
 
-    // A handshake that does not end.
+    // The client never finishes the handshake.
     let mut silent = Client::over(TcpStream::connect(address).await.unwrap());
     silent.send(&[22, 3, 1, 2, 0]).await;
     assert!(silent.is_closed().await);
-    // Who forgot the `s` of https learns at least that something is wrong.
+    // A client that sends plain HTTP to the TLS port is disconnected instead of hanging.
     let mut plain = Client::over(TcpStream::connect(address).await.unwrap());
     plain.send(&call("HEAD", "/bucket").bytes()).await;
     assert!(plain.is_closed().await);
     server.stop().await;
-    timeout(LIMIT, accepting).await.expect("this port ends too").unwrap();
+    timeout(LIMIT, accepting).await.expect("the TLS listener should stop too").unwrap();
 }
 
 #[tokio::test]
@@ -236,11 +236,11 @@ async fn who_asks_for_too_much_is_told_when_to_come_again() {
     let gateway = &server.gateway;
     let free_places = |n: usize| wait_until(move || gateway.places.available_permits() == n);
 
-    // The OM is busy.
-    server.twin.state.lock().fail_commit = Some(Error::new(ErrorCode::Overloaded, "too many changes wait"));
+    // The OM is overloaded.
+    server.twin.state.lock().fail_commit = Some(Error::new(ErrorCode::Overloaded, "too many pending commands"));
     slow_down(call("PUT", "/bucket/k").body("x")).await;
 
-    // A stalled upload keeps nobody from the memory, but other requests can use it up.
+    // A stalled upload does not keep memory from other requests, but they can exhaust the memory themselves.
     let large = call("PUT", "/bucket/large").body(vec![b'x'; 20 << 20]);
     let mut client = begin(&large, 1 << 20).await;
     free_places(1).await;
@@ -252,13 +252,13 @@ async fn who_asks_for_too_much_is_told_when_to_come_again() {
             }
         }
     };
-    let all = timeout(LIMIT, returned).await.expect("the stalled upload returns its window");
+    let all = timeout(LIMIT, returned).await.expect("the stalled upload should release its transfer window");
     slow_down(call("PUT", "/bucket?tagging").body("<Tagging/>")).await;
     client.send(&large.body[1 << 20..]).await;
     assert_eq!(client.answer().await.status, 200);
     drop(all);
 
-    // As many requests are worked on as may be.
+    // The limit on concurrent requests is reached.
     let small = call("PUT", "/bucket/small").body("hello");
     let (mut one, mut other) = (begin(&small, 1).await, begin(&small, 2).await);
     free_places(0).await;
@@ -266,8 +266,8 @@ async fn who_asks_for_too_much_is_told_when_to_come_again() {
     assert_eq!(one.ask(b"ello").await.status, 200);
     assert_eq!(server.connect().await.ask(&call("GET", "/bucket").bytes()).await.status, 200);
     assert_eq!(other.ask(b"llo").await.status, 200);
-    // The OM is told until when an answer is of use.
-    assert_eq!(server.twin.state.lock().longest.as_secs(), 6, "some part of the seventh second went by");
+    // Calls to the OM carry the request's deadline.
+    assert_eq!(server.twin.state.lock().longest.as_secs(), 6, "the remaining time should be just under 7 seconds");
     server.stop().await;
 }
 
@@ -277,5 +277,5 @@ async fn wait_until(holds: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(LIMIT, holds).await.expect("in time");
+    timeout(LIMIT, holds).await.expect("the condition should become true in time");
 }

@@ -1,4 +1,5 @@
-//! `multipart/form-data` as browsers send it (RFC 7578): fields first, and then the file, which is not kept but read as it comes.
+//! A parser for `multipart/form-data` as browsers send it (RFC 7578). It buffers the fields and streams the file that
+//! follows them.
 //!
 //! This module does not use `multer`. That crate copies from the body into its buffer for as long as data is ready, so
 //! only the size of the whole upload bounds its memory use. It also cannot limit the bytes before the file as S3 does.
@@ -10,11 +11,11 @@ use futures::future::BoxFuture;
 use super::Body;
 use crate::error::{S3Code, S3Error, S3Result};
 
-// LIMIT: bytes of a form before its file (S3).
+// LIMIT: maximum size in bytes of the form data before the file, as in S3.
 const FIELDS_MAX: usize = 20 << 10;
-// LIMIT: characters of a boundary (RFC 2046).
+// LIMIT: maximum length of a boundary (RFC 2046).
 const BOUNDARY_MAX: usize = 70;
-/// The field that holds the file. What comes behind it is passed over.
+/// The name of the field that contains the file. Later fields are ignored.
 const FILE: &str = "file";
 
 fn malformed(message: &'static str) -> S3Error {
@@ -22,7 +23,7 @@ fn malformed(message: &'static str) -> S3Error {
 }
 
 fn find(text: &[u8], wanted: &[u8]) -> Option<usize> {
-    // The first byte is rare in what is searched: it is looked for alone.
+    // The needle's first byte is rare in the haystack, so search for that byte first.
     let mut from = 0;
     while let Some(at) = text[from..].iter().position(|byte| *byte == wanted[0]) {
         if text[from + at..].starts_with(wanted) {
@@ -33,7 +34,7 @@ fn find(text: &[u8], wanted: &[u8]) -> Option<usize> {
     None
 }
 
-/// The boundary that a `Content-Type` names.
+/// Returns the boundary from a `multipart/form-data` content type.
 pub(crate) fn boundary(content_type: &str) -> Option<&str> {
     let mut parts = content_type.split(';').map(str::trim);
     if !parts.next()?.eq_ignore_ascii_case("multipart/form-data") {
@@ -45,20 +46,20 @@ pub(crate) fn boundary(content_type: &str) -> Option<&str> {
     (1..=BOUNDARY_MAX).contains(&value.len()).then_some(value)
 }
 
-/// A form whose file is still to come.
+/// A form whose fields have been read, but whose file has not.
 pub(crate) struct Form {
-    /// Names in lower case, and values; each once.
+    /// The fields' lowercase names and their values. Names are unique.
     pub fields: Vec<(String, String)>,
-    /// What the file is called where it comes from, without folders.
+    /// The file's name on the client, without directories.
     pub filename: String,
-    /// Its bytes.
+    /// The file's contents.
     pub file: FormFile,
 }
 
-/// The bytes of a form's file.
+/// A stream of the contents of a form's file.
 pub(crate) struct FormFile {
     body: Body,
-    /// What ends it.
+    /// The delimiter that marks the end of the file.
     delimiter: Vec<u8>,
     held: BytesMut,
     is_over: bool,
@@ -69,7 +70,7 @@ struct Part {
     filename: Option<String>,
 }
 
-/// `name="a\"b"` of a header; browsers also write `%22`.
+/// Returns the value of a header parameter such as `name="a\"b"`. Browsers also encode a quote as `%22`.
 fn parameter(line: &str, wanted: &str) -> Option<String> {
     let mut rest = line;
     while let Some((_, behind)) = rest.split_once(';') {
@@ -101,31 +102,32 @@ fn parameter(line: &str, wanted: &str) -> Option<String> {
 }
 
 fn part(head: &[u8]) -> S3Result<Part> {
-    let head = std::str::from_utf8(head).map_err(|_| malformed("the head of a field is not UTF-8"))?;
+    let head = std::str::from_utf8(head).map_err(|_| malformed("the headers of a form field are not valid UTF-8"))?;
     let mut part = Part { name: String::new(), filename: None };
     for line in head.split("\r\n") {
         let Some((name, _)) = line.split_once(':') else { continue };
         if name.eq_ignore_ascii_case("content-disposition") {
-            part.name = parameter(line, "name").ok_or_else(|| malformed("a field has no name"))?.to_lowercase();
+            part.name = parameter(line, "name").ok_or_else(|| malformed("a form field has no name"))?.to_lowercase();
             part.filename = parameter(line, "filename");
         }
     }
-    if part.name.is_empty() { Err(malformed("a field has no name")) } else { Ok(part) }
+    if part.name.is_empty() { Err(malformed("a form field has no name")) } else { Ok(part) }
 }
 
 impl Form {
-    /// Reads the fields up to the file.
+    /// Reads the fields that precede the file.
     ///
     /// # Errors
-    /// `MalformedPOSTRequest`, `MaxPostPreDataLengthExceededError`, `InvalidArgument` for a field that comes twice, and those of the body.
+    /// `MalformedPOSTRequest`, `MaxPostPreDataLengthExceededError`, `InvalidArgument` for a duplicate field, or an
+    /// error from reading the body.
     pub async fn read(mut body: Body, boundary: &str) -> S3Result<Self> {
         let delimiter = [b"\r\n--", boundary.as_bytes()].concat();
-        // The first boundary has no line before it.
+        // The first boundary is not preceded by a line break, so add one.
         let mut held = BytesMut::from(&b"\r\n"[..]);
         let mut fields: Vec<(String, String)> = Vec::new();
         let mut taken = 0;
         loop {
-            // Where a part begins, `held` begins with the delimiter.
+            // At the start of a part, `buffer` starts with the delimiter.
             let head = match find(&held, b"\r\n\r\n").filter(|at| *at >= delimiter.len()) {
                 Some(end) if held.starts_with(&delimiter) => {
                     let head = held.split_to(end + 4);
@@ -155,15 +157,15 @@ impl Form {
             };
             let value = held.split_to(end);
             taken += value.len();
-            let value = String::from_utf8(value.to_vec()).map_err(|_| malformed("a field is not UTF-8"))?;
+            let value = String::from_utf8(value.to_vec()).map_err(|_| malformed("a form field is not valid UTF-8"))?;
             if fields.iter().any(|(name, _)| *name == head.name) {
-                return Err(S3Error::invalid_argument(&head.name, value.as_bytes(), "a field of the form comes twice"));
+                return Err(S3Error::invalid_argument(&head.name, value.as_bytes(), "duplicate form field"));
             }
             fields.push((head.name, value));
         }
     }
 
-    /// The value of a field.
+    /// Returns the value of a field.
     pub fn field(&self, name: &str) -> Option<&str> {
         self.fields.iter().find(|(field, _)| field == name).map(|(_, value)| value.as_str())
     }
@@ -171,12 +173,12 @@ impl Form {
 
 async fn more(body: &mut Body, held: &mut BytesMut, taken: usize) -> S3Result<()> {
     if taken + held.len() > FIELDS_MAX {
-        let message = "the fields before the file are too long";
+        let message = "the form fields before the file exceed the maximum size";
         return Err(S3Error::new(S3Code::MaxPostPreDataLengthExceededError, message));
     }
     match body.next().await? {
         Some(bytes) => held.extend_from_slice(&bytes),
-        None => return Err(malformed("the form ends too early")),
+        None => return Err(malformed("the form is truncated")),
     }
     Ok(())
 }
@@ -187,11 +189,11 @@ impl FormFile {
         self.body.allow_any_rate();
     }
 
-    /// The next bytes; `None` once the file and the form are at their end.
+    /// Returns the file's next bytes, or `None` once both the file and the form have ended.
     ///
     /// # Errors
-    /// `MalformedPOSTRequest` where the form ends before the file does, and those of the body.
-    // Boxed, for it is read from a body and is the source of another.
+    /// `MalformedPOSTRequest` if the form ends before the file does, or an error from reading the body.
+    // The future is boxed because it is recursive: it reads from one `Body` and is the source of another.
     pub fn next(&mut self) -> BoxFuture<'_, S3Result<Option<Bytes>>> {
         self.advance().boxed()
     }
@@ -199,7 +201,7 @@ impl FormFile {
     async fn advance(&mut self) -> S3Result<Option<Bytes>> {
         loop {
             if self.is_over {
-                // The rest of the form is read, so that all that is said about the whole of it is known to hold.
+                // Read the rest of the form, so that the length and digests of the whole body are verified.
                 while self.body.next().await?.is_some() {}
                 return Ok(None);
             }
@@ -212,14 +214,14 @@ impl FormFile {
                 }
                 continue;
             }
-            // What could be the beginning of the delimiter waits for more.
+            // Hold back the bytes that could be the start of the delimiter.
             let sure = self.held.len().saturating_sub(self.delimiter.len() - 1);
             if sure > 0 {
                 return Ok(Some(self.held.split_to(sure).freeze()));
             }
             match self.body.next().await? {
                 Some(bytes) => self.held.extend_from_slice(&bytes),
-                None => return Err(malformed("the form ends before its file does")),
+                None => return Err(malformed("the form is truncated within the file")),
             }
         }
     }

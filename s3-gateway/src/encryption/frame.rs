@@ -1,7 +1,7 @@
-//! Frames: 64 KiB of an object's bytes each, sealed by AES-256-GCM (docs/internals/formats/encrypted-object.md).
+//! Encrypts object data with AES-256-GCM in frames of 64 KiB (docs/internals/formats/encrypted-object.md).
 //!
-//! A frame opens only as the one that it is: its number, and whether it is the last, are its nonce, and the key is that of one object or part. So none can be left
-//! out, moved, or taken from elsewhere.
+//! A frame's nonce consists of its number and a last-frame flag, and each object or part has its own key. Decryption
+//! therefore fails if a frame is omitted, moved or taken from another object.
 
 use bytes::{Bytes, BytesMut};
 use ozone_common::{Error, ErrorCode};
@@ -10,28 +10,29 @@ use ring::hkdf::{HKDF_SHA256, Salt};
 
 use super::wrap::DataKey;
 
-/// Bytes of the object in each frame but the last.
+/// The number of plaintext bytes in every frame except the last.
 pub const FRAME: usize = 64 << 10;
-/// Bytes that each frame takes beyond that.
+/// The length in bytes of the authentication tag that follows each frame.
 pub const TAG: usize = 16;
-/// Bytes of a salt.
+/// The length of a salt in bytes.
 pub const SALT: usize = 16;
 const PURPOSE: &[u8] = b"ozone object frames v1";
 
-/// How many bytes are stored for `length` bytes of an object or part.
+/// Returns the stored length of an object or part that has `length` bytes of plaintext.
 pub(crate) const fn stored_length(length: u64) -> u64 {
     length + length.div_ceil(FRAME as u64) * TAG as u64
 }
 
-/// The key of the frames of one object or part. `salt` is random, so that no two of a data key have the same.
+/// The key that encrypts the frames of one object or part. A random salt makes it unique, even if objects share a data
+/// key.
 pub struct FrameKey(LessSafeKey);
 
 impl FrameKey {
-    /// Makes it. An encryption context is part of it: whoever names another one reads nothing.
+    /// Derives the key. The encryption context is an input, so decryption with a different context fails.
     pub fn new(data_key: &DataKey, salt: &[u8], context: &str) -> Self {
         let secret = Salt::new(HKDF_SHA256, salt).extract(data_key.bytes());
         let info = [PURPOSE, context.as_bytes()];
-        let key = secret.expand(&info, &AES_256_GCM).expect("one key is within HKDF's limit");
+        let key = secret.expand(&info, &AES_256_GCM).expect("one key is within HKDF's output limit");
         Self(LessSafeKey::new(UnboundKey::from(key)))
     }
 
@@ -42,27 +43,30 @@ impl FrameKey {
         Nonce::assume_unique_for_key(nonce)
     }
 
-    /// Encrypts a frame where it is, and puts its tag behind it.
+    /// Encrypts a frame in place and appends its tag.
     fn seal(&self, number: u64, last: bool, frame: &mut BytesMut) {
         let sealed = self.0.seal_in_place_append_tag(Self::nonce(number, last), Aad::empty(), frame);
-        sealed.expect("64 KiB are within GCM's limit");
+        sealed.expect("64 KiB is within GCM's input limit");
     }
 
-    /// The bytes of a frame.
+    /// Decrypts a frame and returns its plaintext.
     ///
     /// # Errors
-    /// `Corrupt` where it is not that frame of that object.
+    /// `Corrupt` if the frame was modified, or belongs to another position or object.
     pub fn open(&self, number: u64, last: bool, mut frame: BytesMut) -> Result<Bytes, Error> {
         let opened = self.0.open_in_place(Self::nonce(number, last), Aad::empty(), &mut frame).map(|bytes| bytes.len());
         let length = opened.map_err(|_| {
-            Error::new(ErrorCode::Corrupt, format!("frame {number} of an encrypted object is not what was written"))
+            Error::new(
+                ErrorCode::Corrupt,
+                format!("failed to decrypt frame {number} of an object: the frame is corrupt"),
+            )
         })?;
         frame.truncate(length);
         Ok(frame.freeze())
     }
 }
 
-/// Cuts bytes into frames and encrypts them.
+/// Splits a byte stream into frames and encrypts them.
 pub(crate) struct Sealer {
     key: FrameKey,
     number: u64,
@@ -70,23 +74,24 @@ pub(crate) struct Sealer {
 }
 
 impl Sealer {
-    /// Begins with the first byte of an object or part.
+    /// Creates an encryptor that starts at the first byte of an object or part.
     pub fn new(key: FrameKey) -> Self {
         Self { key, number: 0, frame: BytesMut::new() }
     }
 
-    /// Takes bytes until a frame is full and more follow: that frame. `None` once all are taken.
+    /// Consumes input from `bytes`. Returns an encrypted frame if the frame is full and more input follows, or `None`
+    /// once `bytes` is empty.
     pub fn take(&mut self, bytes: &mut Bytes) -> Option<Bytes> {
         let count = bytes.len().min(FRAME - self.frame.len());
         if self.frame.is_empty() {
             self.frame.reserve(count + TAG);
         }
-        // Copied: others still hash the bytes that came.
+        // Copy the input, because it is still being hashed and cannot be encrypted in place.
         self.frame.extend_from_slice(&bytes.split_to(count));
         (!bytes.is_empty()).then(|| self.seal(false))
     }
 
-    /// The last frame; `None` of no bytes at all.
+    /// Returns the last frame, or `None` if there was no input.
     pub fn finish(mut self) -> Option<Bytes> {
         (!self.frame.is_empty()).then(|| self.seal(true))
     }
@@ -107,13 +112,13 @@ pub mod tests {
         FrameKey::new(&DataKey::new(vec![7; 32]), &[salt; SALT], "")
     }
 
-    /// Frames of `bytes`, which come in pieces of `piece`.
+    /// Encrypts `bytes` into frames, passing the input in fragments of `fragment_size` bytes.
     pub fn sealed(key: FrameKey, bytes: &[u8], piece: usize) -> Vec<Bytes> {
         let mut sealer = Sealer::new(key);
         let mut frames = Vec::new();
-        for piece in bytes.chunks(piece) {
-            let mut piece = Bytes::copy_from_slice(piece);
-            while let Some(frame) = sealer.take(&mut piece) {
+        for fragment in bytes.chunks(piece) {
+            let mut fragment = Bytes::copy_from_slice(fragment);
+            while let Some(frame) = sealer.take(&mut fragment) {
                 frames.push(frame);
             }
         }
@@ -134,7 +139,7 @@ pub mod tests {
                     .iter()
                     .enumerate()
                     .map(|(at, frame)| key(1).open(at as u64, at + 1 == count, BytesMut::from(&frame[..])).unwrap());
-                assert_eq!(opened.collect::<Vec<_>>().concat(), bytes, "{length} in pieces of {piece}");
+                assert_eq!(opened.collect::<Vec<_>>().concat(), bytes, "{length} in fragments of {piece}");
             }
         }
     }
@@ -144,31 +149,37 @@ pub mod tests {
         let frames = sealed(key(1), &vec![1; 2 * FRAME + 9], 5000);
         let open = |key: FrameKey, number, last, frame: &[u8]| key.open(number, last, BytesMut::from(frame)).is_ok();
         assert!(open(key(1), 1, false, &frames[1]));
-        assert!(!open(key(1), 0, false, &frames[1]), "moved");
-        assert!(!open(key(1), 1, true, &frames[1]), "made the last by cutting off what follows");
-        assert!(!open(key(1), 2, false, &frames[2]), "the last, with something put behind it");
-        assert!(!open(key(2), 1, false, &frames[1]), "of another object or part");
+        assert!(!open(key(1), 0, false, &frames[1]), "frame moved to another position");
+        assert!(!open(key(1), 1, true, &frames[1]), "object truncated after this frame");
+        assert!(!open(key(1), 2, false, &frames[2]), "data appended after the last frame");
+        assert!(!open(key(2), 1, false, &frames[1]), "frame from another object or part");
         assert!(
             !open(FrameKey::new(&DataKey::new(vec![7; 32]), &[1; SALT], "{}"), 1, false, &frames[1]),
-            "other context"
+            "different encryption context"
         );
-        assert!(!open(FrameKey::new(&DataKey::new(vec![8; 32]), &[1; SALT], ""), 1, false, &frames[1]), "other key");
+        assert!(
+            !open(FrameKey::new(&DataKey::new(vec![8; 32]), &[1; SALT], ""), 1, false, &frames[1]),
+            "different data key"
+        );
         let mut harmed = frames[1].to_vec();
         harmed[100] ^= 1;
         assert!(!open(key(1), 1, false, &harmed));
         assert!(!open(key(1), 1, false, &[]) && !open(key(1), 1, false, &frames[1][1..]));
     }
 
-    /// The example of docs/internals/formats/encrypted-object.md: what is written today is read for ever.
+    /// Checks the example in docs/internals/formats/encrypted-object.md, because stored objects must stay readable
+    /// forever.
     #[test]
     fn example() {
         let text = include_str!("../../../docs/internals/formats/encrypted-object.md");
         let example = |name: &str| {
-            let (_, rest) = text.split_once(&format!("<!-- {name} -->\n`")).expect("the example is there");
-            hex::decode(rest.split_once('`').expect("it ends").0.replace(' ', "")).expect("hexadecimal digits")
+            let (_, rest) =
+                text.split_once(&format!("<!-- {name} -->\n`")).expect("the document should contain the example");
+            hex::decode(rest.split_once('`').expect("the example should end with a backtick").0.replace(' ', ""))
+                .expect("the example should be hex")
         };
         let master: [u8; 32] = example("master").try_into().unwrap();
-        let data_key = super::super::wrap::unwrap(&master, &example("wrapped")).expect("it opens");
+        let data_key = super::super::wrap::unwrap(&master, &example("wrapped")).expect("the data key should unwrap");
         assert_eq!(data_key.bytes(), example("data-key"));
         let key = || FrameKey::new(&data_key, &example("salt"), "");
         let frames = sealed(key(), b"hello", 5);

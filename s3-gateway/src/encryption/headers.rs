@@ -1,4 +1,5 @@
-//! What requests say about encryption, and what they are answered (S3 API Reference, "PutObject", "GetObject"; S3 User Guide, "Specifying server-side encryption").
+//! The request and response headers of server-side encryption (S3 API Reference, "PutObject", "GetObject"; S3 User
+//! Guide, "Specifying server-side encryption").
 
 use std::fmt;
 
@@ -16,17 +17,17 @@ const KMS_KEY: &str = "x-amz-server-side-encryption-aws-kms-key-id";
 const CONTEXT: &str = "x-amz-server-side-encryption-context";
 const CUSTOMER_ALGORITHM: &str = "x-amz-server-side-encryption-customer-algorithm";
 const CUSTOMER_KEY: &str = "x-amz-server-side-encryption-customer-key";
-/// Of the source of a copy.
+/// The header that contains the SSE-C key of a copy's source.
 const SOURCE_KEY: &str = "x-amz-copy-source-server-side-encryption-customer-key";
 const CUSTOMER_KEY_MD5: &str = "x-amz-server-side-encryption-customer-key-md5";
-/// The key of a KMS where a request names none.
+/// The KMS key that is used if a request specifies none.
 const DEFAULT_KMS_KEY: &str = "aws/s3";
 
-/// A key that comes with each request (SSE-C).
+/// A key that the client provides with each request (SSE-C).
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct CustomerKey {
     pub(super) key: [u8; 32],
-    /// In base64, as it is answered.
+    /// The key's MD5 in base64, as returned in responses.
     pub(super) md5: String,
 }
 
@@ -36,54 +37,57 @@ impl fmt::Debug for CustomerKey {
     }
 }
 
-/// How an object is to be stored.
+/// The kind of server-side encryption for a new object.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Protection {
-    /// SSE-S3: under the cluster's key.
+    /// SSE-S3, which uses the cluster's master key.
     Cluster,
-    /// SSE-KMS: under a KMS's.
+    /// SSE-KMS, which uses a master key from the KMS.
     Kms {
-        /// As the client names it.
+        /// The key's name, as the client specified it.
         key: String,
-        /// Of whoever reads it, this must be known too.
+        /// The encryption context, which is also needed to decrypt the object.
         context: String,
     },
-    /// SSE-C: under the client's.
+    /// SSE-C, which uses a key that the client provides.
     Customer(CustomerKey),
 }
 
 impl Protection {
-    /// What `x-amz-server-side-encryption` or a bucket's default names.
+    /// Parses the mode from `x-amz-server-side-encryption` or a bucket's default encryption.
     ///
     /// # Errors
-    /// `InvalidArgument` where S3 has no such algorithm, or a key is named that it does not take; `NotImplemented` for two layers of encryption.
+    /// `InvalidArgument` if the algorithm is unknown, or takes no KMS key or context but one is given. `NotImplemented`
+    /// for dual-layer and FSx encryption.
     pub fn named(algorithm: &str, key: Option<&str>, context: Option<&str>) -> S3Result<Self> {
         let invalid = |message: &'static str| Err(S3Error::invalid_argument(ALGORITHM, algorithm.as_bytes(), message));
         match algorithm {
-            "AES256" if key.is_some() || context.is_some() => invalid("a key or context of a KMS needs aws:kms"),
+            "AES256" if key.is_some() || context.is_some() => {
+                invalid("a KMS key ID or encryption context requires aws:kms")
+            }
             "AES256" => Ok(Self::Cluster),
             "aws:kms" => Ok(Self::Kms {
                 key: key.filter(|key| !key.is_empty()).unwrap_or(DEFAULT_KMS_KEY).to_owned(),
                 context: context.unwrap_or_default().to_owned(),
             }),
-            "aws:kms:dsse" | "aws:fsx" => Err(S3Error::not_implemented(format_args!("encryption by {algorithm}"))),
+            "aws:kms:dsse" | "aws:fsx" => Err(S3Error::not_implemented(format_args!("encryption with {algorithm}"))),
             _ => invalid("the encryption method must be AES256 or aws:kms"),
         }
     }
 }
 
-/// The text of a header that must be understood where it is there.
+/// Returns the value of an optional header. Fails instead of ignoring a header that is repeated or not ASCII.
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> S3Result<Option<&'a str>> {
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else { return Ok(None) };
     match value.to_str() {
         Ok(text) if values.next().is_none() => Ok(Some(text)),
-        // The value is not told back: it may be a key.
-        _ => Err(S3Error::invalid_argument(name, b"", format!("the header {name} is expected once, in ASCII"))),
+        // Do not echo the value, because it may be a key.
+        _ => Err(S3Error::invalid_argument(name, b"", format!("the header {name} must be ASCII and occur only once"))),
     }
 }
 
-/// The key that a client sends, in headers whose names begin with `prefix` instead of `x-amz-`.
+/// Parses and verifies the SSE-C headers, whose names start with `prefix` in place of `x-amz-`.
 fn customer_key(headers: &HeaderMap, prefix: &str) -> S3Result<Option<CustomerKey>> {
     let get = |name: &str| text(headers, &name.replacen("x-amz-", prefix, 1));
     let (algorithm, key, digest) = (get(CUSTOMER_ALGORITHM)?, get(CUSTOMER_KEY)?, get(CUSTOMER_KEY_MD5)?);
@@ -93,70 +97,77 @@ fn customer_key(headers: &HeaderMap, prefix: &str) -> S3Result<Option<CustomerKe
     let invalid = |message: &'static str| S3Error::new(S3Code::InvalidArgument, message);
     match algorithm {
         Some("AES256") => {}
-        Some(_) => return Err(S3Error::new(S3Code::InvalidEncryptionAlgorithmError, "the valid value is AES256")),
-        None => return Err(invalid("a key of the client's needs x-amz-server-side-encryption-customer-algorithm")),
+        Some(_) => {
+            return Err(S3Error::new(S3Code::InvalidEncryptionAlgorithmError, "the SSE-C algorithm must be AES256"));
+        }
+        None => return Err(invalid("an SSE-C key requires x-amz-server-side-encryption-customer-algorithm")),
     }
     let key = key.and_then(|key| <[u8; 32]>::try_from(BASE64.decode(key).ok()?).ok());
-    let key = key.ok_or_else(|| invalid("the client's key must be 32 bytes in base64"))?;
-    let expected = digest.ok_or_else(|| invalid("the client's key must come with its MD5"))?;
+    let key = key.ok_or_else(|| invalid("the SSE-C key must be 32 bytes encoded in base64"))?;
+    let expected = digest.ok_or_else(|| invalid("an SSE-C key must be sent with its MD5"))?;
     let digest = BASE64.encode(md5(&key));
     if digest != expected {
-        return Err(invalid("the MD5 of the client's key is another than the one that came with it"));
+        return Err(invalid("the SSE-C key does not match its MD5"));
     }
     Ok(Some(CustomerKey { key, md5: digest }))
 }
 
-/// Whether a request brings a key of the client's.
+/// Returns whether a request contains an SSE-C key.
 pub(crate) fn brings_key(headers: &HeaderMap) -> bool {
     headers.contains_key(CUSTOMER_KEY) || headers.contains_key(SOURCE_KEY)
 }
 
-/// How a request wants an object to be stored; `None` where it does not say.
+/// Returns the encryption that a write requests, or `None` if it requests none.
 ///
 /// # Errors
-/// `InvalidArgument`, `InvalidEncryptionAlgorithmError`, `NotImplemented`.
+/// `InvalidArgument` or `InvalidEncryptionAlgorithmError` if the headers are invalid or contradict each other.
+/// `NotImplemented` if the algorithm is not supported.
 pub(crate) fn writing(headers: &HeaderMap) -> S3Result<Option<Protection>> {
     let (algorithm, key, context) = (text(headers, ALGORITHM)?, text(headers, KMS_KEY)?, text(headers, CONTEXT)?);
     match (algorithm, customer_key(headers, "x-amz-")?) {
-        (None, None) if key.is_some() || context.is_some() => {
-            Err(S3Error::new(S3Code::InvalidArgument, format!("a key or context of a KMS needs {ALGORITHM}: aws:kms")))
-        }
+        (None, None) if key.is_some() || context.is_some() => Err(S3Error::new(
+            S3Code::InvalidArgument,
+            format!("a KMS key ID or encryption context requires {ALGORITHM}: aws:kms"),
+        )),
         (None, None) => Ok(None),
         (None, Some(customer)) => Ok(Some(Protection::Customer(customer))),
         (Some(algorithm), None) => Protection::named(algorithm, key, context).map(Some),
         (Some(_), Some(_)) => {
-            Err(S3Error::new(S3Code::InvalidArgument, "encryption is under the server's key or the client's, not both"))
+            Err(S3Error::new(S3Code::InvalidArgument, "SSE-C cannot be combined with SSE-S3 or SSE-KMS"))
         }
     }
 }
 
-/// The client's key for an object that it reads.
+/// Returns the SSE-C key of a read request, if any.
 ///
 /// # Errors
-/// As [`writing`]; `InvalidArgument` where the request says how to encrypt: an object is read as it was written.
+/// The same as [`requested_encryption`]. Also `InvalidArgument` if the request has SSE-S3 or SSE-KMS headers, which
+/// apply only to writes.
 pub(crate) fn reading(headers: &HeaderMap) -> S3Result<Option<CustomerKey>> {
     match [ALGORITHM, KMS_KEY, CONTEXT].into_iter().find(|name| headers.contains_key(*name)) {
-        Some(name) => Err(S3Error::new(S3Code::InvalidArgument, format!("{name} is not for requests that read"))),
+        Some(name) => Err(S3Error::new(S3Code::InvalidArgument, format!("{name} is not valid in a read request"))),
         None => customer_key(headers, "x-amz-"),
     }
 }
 
-/// The client's key for a part of an upload, which is encrypted as it began.
+/// Returns the SSE-C key of a request that uploads a part, if any. A part uses the encryption with which its upload was
+/// initiated.
 ///
 /// # Errors
-/// As [`writing`]; `InvalidArgument` where the upload is not encrypted and its part asks for it.
+/// The same as [`requested_encryption`]. Also `InvalidArgument` if the part requests encryption but the upload is not
+/// encrypted.
 pub(crate) fn for_part(headers: &HeaderMap, upload: Option<&om::Encryption>) -> S3Result<Option<CustomerKey>> {
     if upload.is_none() && headers.contains_key(ALGORITHM) {
-        let message = "the upload began without encryption, which its parts cannot have for themselves";
+        let message = "a part cannot be encrypted because its upload was initiated without encryption";
         return Err(S3Error::new(S3Code::InvalidArgument, message));
     }
     customer_key(headers, "x-amz-")
 }
 
-/// The client's key for the source of a copy.
+/// Returns the SSE-C key for the source of a copy, if any.
 ///
 /// # Errors
-/// As [`writing`].
+/// The same as [`requested_encryption`].
 pub(crate) fn source_key(headers: &HeaderMap) -> S3Result<Option<CustomerKey>> {
     customer_key(headers, "x-amz-copy-source-").map_err(|error| {
         let message = error.message.replace("x-amz-server-side", "x-amz-copy-source-server-side");
@@ -164,7 +175,7 @@ pub(crate) fn source_key(headers: &HeaderMap) -> S3Result<Option<CustomerKey>> {
     })
 }
 
-/// Tells how an object is stored.
+/// Adds the response headers that describe an object's encryption.
 pub(crate) fn put_encryption(out: &mut HeaderMap, encryption: Option<&om::Encryption>) {
     let Some(encryption) = encryption else { return };
     let mut put = |name: &'static str, text: &str| {

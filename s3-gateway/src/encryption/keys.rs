@@ -1,4 +1,4 @@
-//! Who has the master keys, and the data keys of objects under them.
+//! Generates and unwraps the data keys of objects, using the master key of the cluster, a KMS or the client.
 
 use std::sync::Arc;
 
@@ -13,37 +13,37 @@ use super::kms::{Kms, KmsError};
 use super::wrap::{self, DataKey};
 use crate::error::{S3Code, S3Error, S3Result};
 
-// `om::Encryption::kind`.
+// The values of `om::Encryption::kind`.
 pub const CLUSTER: u32 = 1;
 pub const KMS: u32 = 2;
 pub const CLIENT: u32 = 3;
 
-/// What opens and closes one object or upload.
+/// The key material that encrypts and decrypts one object or multipart upload.
 #[derive(Debug)]
 pub(crate) struct Lock {
-    /// Where its keys come from.
+    /// The plaintext data key, from which the frame keys are derived.
     pub data_key: DataKey,
-    /// What is kept with it, without the salt of its bytes.
+    /// The encryption metadata that is stored with the object. For a new key, the salt is not set yet.
     pub encryption: om::Encryption,
 }
 
 impl Lock {
-    /// Encrypts the bytes of the object, or of a part, with a salt of their own.
+    /// Returns an encryptor for the object or one of its parts. Each needs its own `salt`.
     pub fn sealer(&self, salt: &[u8]) -> Sealer {
         Sealer::new(FrameKey::new(&self.data_key, salt, &self.encryption.context))
     }
 }
 
-/// The master keys within reach.
+/// The master keys that this gateway can use.
 pub(crate) struct Keys {
-    /// SSE-S3's: the same in every gateway of the cluster.
+    /// The SSE-S3 master key, which is the same on all gateways of the cluster.
     cluster: [u8; 32],
     kms: Option<Arc<dyn Kms>>,
     rng: Arc<dyn Rng>,
 }
 
 impl Keys {
-    /// Those of a cluster, and of the KMS that its settings name.
+    /// Creates a keyring from the cluster's master key and the configured KMS, if any.
     pub fn new(cluster: [u8; 32], kms: Option<Arc<dyn Kms>>, rng: Arc<dyn Rng>) -> Self {
         Self { cluster, kms, rng }
     }
@@ -52,17 +52,17 @@ impl Keys {
         self.kms.as_deref().ok_or_else(|| S3Error::not_implemented("SSE-KMS without the setting s3.kms"))
     }
 
-    /// The salt of an object or part to be.
+    /// Generates a random salt for a new object or part.
     pub fn salt(&self) -> Bytes {
         let mut salt = [0; SALT];
         self.rng.fill(&mut salt);
         Bytes::copy_from_slice(&salt)
     }
 
-    /// A new data key for an object to be.
+    /// Generates a data key for a new object.
     ///
     /// # Errors
-    /// Those of the KMS; `NotImplemented` where there is none.
+    /// For SSE-KMS, an error from the KMS, or `NotImplemented` if no KMS is configured.
     pub async fn lock(&self, protection: Protection) -> S3Result<Lock> {
         let (kind, (data_key, wrapped), key, context) = match protection {
             Protection::Cluster => (CLUSTER, wrap::new_key(&self.cluster, &*self.rng), String::new(), String::new()),
@@ -75,29 +75,27 @@ impl Keys {
         Ok(Lock { data_key, encryption })
     }
 
-    /// Checks that a client has the key of an object that only clients have, and sends none for others.
+    /// Checks that a request has the correct key for an SSE-C object, and no SSE-C key for any other object.
     ///
     /// # Errors
-    /// `InvalidRequest`.
+    /// `InvalidRequest` if the key is missing, wrong or unexpected.
     pub fn check(encryption: Option<&om::Encryption>, customer: Option<&CustomerKey>) -> S3Result<()> {
         let refused = |message: &'static str| Err(S3Error::new(S3Code::InvalidRequest, message));
         match (encryption.filter(|encryption| encryption.kind == CLIENT), customer) {
             (None, None) => Ok(()),
-            (None, Some(_)) => refused("the object is not stored under a key of the client's"),
-            (Some(_), None) => {
-                refused("the object is stored under a key of the client's, which must come with the request")
-            }
+            (None, Some(_)) => refused("the request has an SSE-C key, but the object is not encrypted with SSE-C"),
+            (Some(_), None) => refused("the object is encrypted with SSE-C, so the request must provide its key"),
             (Some(encryption), Some(customer)) => match wrap::unwrap(&customer.key, &encryption.wrapped) {
                 Some(_) => Ok(()),
-                None => refused("the object is stored under another key of the client's"),
+                None => refused("the object is encrypted with a different SSE-C key"),
             },
         }
     }
 
-    /// The data key of an object or upload; `None` where its bytes are plain.
+    /// Unwraps the data key of an object or multipart upload. Returns `None` if it is not encrypted.
     ///
     /// # Errors
-    /// As [`Keys::check`], and those of the KMS.
+    /// The errors of [`Keyring::check_customer_key`], or an error from the KMS.
     pub async fn unlock(
         &self,
         encryption: Option<&om::Encryption>,
@@ -112,7 +110,7 @@ impl Keys {
             _ => None,
         };
         let data_key = data_key.ok_or_else(|| {
-            S3Error::from(Error::internal("an object's data key does not open: the cluster's secret is another one"))
+            S3Error::from(Error::internal("failed to unwrap an object's data key; the cluster secret may have changed"))
         })?;
         Ok(Some(Lock { data_key, encryption: encryption.clone() }))
     }
@@ -124,8 +122,8 @@ impl From<KmsError> for S3Error {
             KmsError::NoKey(_) => Self::new(S3Code::InvalidArgument, error.to_string()),
             KmsError::Denied(_) => Self::new(S3Code::AccessDenied, error.to_string()),
             KmsError::Failed(what) => {
-                tracing::warn!(what, "the KMS does not answer as it should");
-                Self::new(S3Code::ServiceUnavailable, "the KMS cannot be used at the moment")
+                tracing::warn!(error = what, "failed to get a data key from the KMS");
+                Self::new(S3Code::ServiceUnavailable, "the KMS is temporarily unavailable")
             }
         }
     }

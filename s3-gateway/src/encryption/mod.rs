@@ -1,11 +1,13 @@
-//! Objects that are stored encrypted (S3 User Guide, "Protecting data with server-side encryption"; docs/internals/decisions/0008-encryption.md).
+//! Server-side encryption (S3 User Guide, "Protecting data with server-side encryption";
+//! docs/internals/decisions/0008-encryption.md).
 //!
 //! ```text
-//!   master key: the cluster's, a KMS's, or the client's
-//!      └─ data key, wrapped ──▶ kept with the object's metadata
-//!            └─ key of one object or part, made with its salt ──▶ frames of 64 KiB ──▶ datanodes, or the commit itself
+//!   master key: from the cluster (SSE-S3), a KMS (SSE-KMS) or the client (SSE-C)
+//!      └─ data key ──▶ stored, wrapped, in the object's metadata
+//!            └─ frame key, derived with the salt of an object or part ──▶ 64 KiB frames ──▶ datanodes or inline
 //! ```
-//! Bytes are encrypted and opened here and nowhere else: the rest of the cluster, the client library included, has only what it cannot read.
+//! Only this module encrypts and decrypts data. The rest of the cluster, including the client library, sees only
+//! ciphertext.
 
 mod frame;
 mod headers;

@@ -1,4 +1,4 @@
-//! Readers and writers of objects that may be encrypted: what operations see is always the object's own bytes.
+//! Readers and writers that decrypt and encrypt objects if necessary, so that operations always see plaintext.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -15,15 +15,15 @@ use super::wrap::DataKey;
 use crate::op::{ObjectReader, ObjectWriter};
 use crate::response::Pieces;
 
-/// Bytes of one key: an object, or a part of one.
+/// A range of an object that is encrypted with one frame key: either the whole object or one of its parts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Stretch {
-    /// Of the object, not as stored.
+    /// The plaintext length in bytes.
     length: u64,
     salt: Bytes,
 }
 
-/// Of what an encrypted object is made.
+/// Returns the separately encrypted parts of an object.
 fn stretches(info: &om::KeyInfo, encryption: &om::Encryption) -> Vec<Stretch> {
     match info.parts.is_empty() {
         true => vec![Stretch { length: info.length, salt: encryption.salt.clone() }],
@@ -31,28 +31,28 @@ fn stretches(info: &om::KeyInfo, encryption: &om::Encryption) -> Vec<Stretch> {
     }
 }
 
-/// Which frames to read, and what of them to give.
+/// The frames that a range read needs, and the bytes of them that it returns.
 #[derive(PartialEq, Eq, Debug)]
 struct Plan {
-    /// From the one that holds the first byte.
+    /// The remaining parts, starting with the part that contains the next byte.
     stretches: VecDeque<Stretch>,
-    /// Number of the next frame in the first of them.
+    /// The number of the next frame within the first part.
     number: u64,
-    /// Bytes of that frame that are not asked for.
+    /// The number of bytes to skip at the start of that frame.
     skip: usize,
-    /// Bytes to give.
+    /// The number of plaintext bytes that remain to be returned.
     left: u64,
-    /// Where the frames lie in what is stored.
+    /// The range of ciphertext that contains the frames.
     stored: Range<u64>,
 }
 
 impl Plan {
-    /// Of a range within the object.
+    /// Plans the read of a plaintext range, which must lie within the object.
     fn new(stretches: Vec<Stretch>, range: Range<u64>) -> Self {
         const STORED_FRAME: u64 = (FRAME + TAG) as u64;
         let frame_size = FRAME as u64;
         let mut stretches = VecDeque::from(stretches);
-        // Where the first stretch begins, in the object and in what is stored.
+        // The offset of the current part in the plaintext and in the ciphertext.
         let (mut own, mut at) = (0, 0);
         while let Some(before) = stretches.pop_front_if(|stretch| own + stretch.length <= range.start) {
             own += before.length;
@@ -76,25 +76,25 @@ impl Plan {
     }
 }
 
-/// Reads frames and gives what is in them.
+/// Reads frames from `reader` and decrypts them.
 pub(crate) struct Opened<R> {
     reader: R,
     data_key: DataKey,
     context: String,
-    /// Of the first stretch.
+    /// The frame key of the current part, derived on first use.
     key: Option<FrameKey>,
     plan: Plan,
     buffer: BytesMut,
-    /// See [`Pieces::set_window`].
+    /// The current read-ahead limit. See [`ByteStream::set_window`].
     window: u64,
 }
 
 impl<R> Opened<R> {
-    /// The next frame's bytes, where they are there.
+    /// Decrypts the next frame and returns its requested bytes, or `None` if the frame is not fully buffered yet.
     fn open(&mut self) -> Result<Option<Bytes>, Error> {
         let plan = &mut self.plan;
         let Some(stretch) = plan.stretches.front() else {
-            return Err(Error::internal("an encrypted object has fewer bytes than its parts"));
+            return Err(Error::internal("failed to read an encrypted object: the range extends past its last part"));
         };
         let rest = stretch.length.saturating_sub(plan.number * FRAME as u64);
         if rest == 0 {
@@ -116,27 +116,29 @@ impl<R> Opened<R> {
         Ok(Some(bytes))
     }
 
-    fn take(&mut self, piece: Option<Bytes>) -> Result<(), Error> {
-        let piece = piece.ok_or_else(|| Error::new(ErrorCode::Corrupt, "an encrypted object ends within a frame"))?;
-        // Copied: frames do not end where pieces do, and are opened in place.
-        self.buffer.extend_from_slice(&piece);
+    fn take(&mut self, fragment: Option<Bytes>) -> Result<(), Error> {
+        let fragment = fragment
+            .ok_or_else(|| Error::new(ErrorCode::Corrupt, "the encrypted object is truncated within a frame"))?;
+        // Copy the fragment, because frames do not align with fragments and are decrypted in place.
+        self.buffer.extend_from_slice(&fragment);
         Ok(())
     }
 }
 
-/// Gives a range of an object, encrypted or not.
+/// Reads a range of an object, and decrypts it if the object is encrypted.
 pub(crate) enum Reading<R> {
-    /// As it is stored.
+    /// The object is not encrypted.
     Plain(R),
-    /// Opened on the way.
+    /// The object is decrypted as it is read.
     Opened(Box<Opened<R>>),
 }
 
 impl<R> Reading<R> {
-    /// Reads `range` of an object that `lock` opens; `reader` is given the range of stored bytes that hold it.
+    /// Creates a reader for the plaintext `range` of an encrypted object. `reader` is called with the corresponding
+    /// range of ciphertext.
     ///
     /// # Errors
-    /// Those of `reader`.
+    /// The error that `reader` returns.
     pub fn opened(
         info: &om::KeyInfo,
         lock: &Lock,
@@ -205,7 +207,7 @@ impl<R: ObjectReader> Pieces for Reading<R> {
             Self::Plain(reader) => reader.set_window(bytes),
             Self::Opened(opened) => {
                 if std::mem::replace(&mut opened.window, bytes) > bytes {
-                    // This copy of payload frees the capacity that larger pieces have left behind.
+                    // Copying the payload here frees the capacity that larger fragments left behind.
                     opened.buffer = BytesMut::from(&opened.buffer[..]);
                 }
                 opened.reader.set_window(bytes);
@@ -214,22 +216,22 @@ impl<R: ObjectReader> Pieces for Reading<R> {
     }
 }
 
-/// Takes the bytes of an object, and encrypts them where it has a sealer.
+/// Writes an object's data, and encrypts it if an encryptor is given.
 pub(crate) struct Writing<W> {
     writer: W,
     sealer: Option<Sealer>,
 }
 
 impl<W: ObjectWriter> Writing<W> {
-    /// Writes to `writer`.
+    /// Wraps `writer`. Without an encryptor, data passes through unchanged.
     pub fn new(writer: W, sealer: Option<Sealer>) -> Self {
         Self { writer, sealer }
     }
 
-    /// [`ObjectWriter::write`].
+    /// Writes plaintext. See [`ObjectWriter::write`].
     ///
     /// # Errors
-    /// Those of the writer.
+    /// An error from the underlying writer.
     pub async fn write(&mut self, mut bytes: Bytes) -> Result<(), Error> {
         let Some(sealer) = &mut self.sealer else { return self.writer.write(bytes).await };
         while let Some(frame) = sealer.take(&mut bytes) {
@@ -238,18 +240,18 @@ impl<W: ObjectWriter> Writing<W> {
         Ok(())
     }
 
-    /// [`ObjectWriter::set_narrow`].
+    /// Forwards to [`ObjectWriter::set_narrow`].
     ///
     /// # Errors
-    /// Those of the writer.
+    /// An error from the underlying writer.
     pub async fn set_narrow(&mut self, is_narrow: bool) -> Result<(), Error> {
         self.writer.set_narrow(is_narrow).await
     }
 
-    /// [`ObjectWriter::finish`]. Lengths are those that are stored.
+    /// Writes the last frame and calls [`ObjectWriter::finish`]. The returned lengths are those of the ciphertext.
     ///
     /// # Errors
-    /// Those of the writer.
+    /// An error from the underlying writer.
     pub async fn finish(mut self, ctx: &CallContext) -> Result<Written, Error> {
         if let Some(frame) = self.sealer.take().and_then(Sealer::finish) {
             self.writer.write(frame).await?;
@@ -265,20 +267,20 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Gives bytes in pieces.
+    /// A reader that returns its bytes in fragments of the given size.
     struct Fake(Bytes, usize);
 
     impl ObjectReader for Fake {
         async fn next(&mut self) -> Result<Option<Bytes>, Error> {
             let piece = self.0.split_to(self.0.len().min(self.1));
-            Ok(Some(piece).filter(|piece| !piece.is_empty()))
+            Ok(Some(piece).filter(|bytes| !bytes.is_empty()))
         }
     }
 
     impl Pieces for Fake {
         fn poll_next(&mut self, _: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Error>> {
             let piece = self.0.split_to(self.0.len().min(self.1));
-            Poll::Ready(Ok(Some(piece).filter(|piece| !piece.is_empty())))
+            Poll::Ready(Ok(Some(piece).filter(|bytes| !bytes.is_empty())))
         }
         fn remaining(&self) -> u64 {
             self.0.len() as u64
@@ -289,7 +291,7 @@ mod tests {
         DataKey::new(vec![7; 32])
     }
 
-    /// An object of parts of these lengths: its bytes, what the OM says of it, and what is stored.
+    /// Builds an object whose parts have the given lengths. Returns its plaintext, its OM metadata and its ciphertext.
     fn object(parts: &[usize]) -> (Vec<u8>, om::KeyInfo, Bytes) {
         let (mut bytes, mut infos, mut stored) = (Vec::new(), Vec::new(), Vec::new());
         for (at, length) in parts.iter().enumerate() {
@@ -319,7 +321,7 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
-        /// Whatever the parts, a range reads as it would of the plain bytes.
+        /// For any part lengths, a range read returns the same bytes as that range of the plaintext.
         #[test]
         fn any_range_of_any_parts(
             parts in proptest::collection::vec(prop_oneof![Just(0), Just(FRAME), 1..3 * FRAME], 1..4),
@@ -343,7 +345,11 @@ mod tests {
         let plan = |range| Plan::new(stretches(&info, &om::Encryption::default()), range).stored;
         assert_eq!(plan(0..1), 0..frame);
         assert_eq!(plan(FRAME as u64..FRAME as u64 + 1), frame..2 * frame);
-        assert_eq!(plan(3 * FRAME as u64 - 1..3 * FRAME as u64 + 1), 2 * frame..4 * frame, "over the edge of a part");
+        assert_eq!(
+            plan(3 * FRAME as u64 - 1..3 * FRAME as u64 + 1),
+            2 * frame..4 * frame,
+            "range across a part boundary"
+        );
         assert_eq!(plan(0..5 * FRAME as u64 + 1), 0..stored.len() as u64);
     }
 
@@ -354,7 +360,11 @@ mod tests {
         assert!(read(&info, &stored, whole.clone(), 9999).unwrap() == bytes);
         let mut cut = info.clone();
         cut.parts[0].length = FRAME as u64;
-        assert_eq!(read(&cut, &stored, 0..FRAME as u64, 9999).unwrap_err().code, ErrorCode::Corrupt, "a frame is gone");
+        assert_eq!(
+            read(&cut, &stored, 0..FRAME as u64, 9999).unwrap_err().code,
+            ErrorCode::Corrupt,
+            "the last frame is missing"
+        );
         let mut harmed = stored.to_vec();
         harmed[FRAME + TAG] ^= 1;
         assert_eq!(read(&info, &harmed.into(), whole, 9999).unwrap_err().code, ErrorCode::Corrupt);

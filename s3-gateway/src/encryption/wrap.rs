@@ -1,5 +1,5 @@
-//! Data keys, and how they are kept: encrypted under a master key of 32 bytes, be it the cluster's, one of a key store, or a client's
-//! (docs/internals/formats/encrypted-object.md).
+//! Data keys and key wrapping. A data key is stored encrypted with a 32-byte master key, which belongs to the cluster,
+//! a key file or a client (docs/internals/formats/encrypted-object.md).
 
 use std::fmt;
 
@@ -11,17 +11,17 @@ use ring::hkdf::{HKDF_SHA256, Salt};
 const SALT: usize = 16;
 const PURPOSE: &[u8] = b"ozone wrapped key v1";
 
-/// From which the keys of an object's bytes are made.
+/// The secret from which an object's frame keys are derived.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct DataKey(Vec<u8>);
 
 impl DataKey {
-    /// One that a KMS made.
+    /// Creates a data key from bytes that a KMS generated.
     pub fn new(bytes: Vec<u8>) -> Self {
         Self(bytes)
     }
 
-    /// A new one.
+    /// Generates a random data key.
     fn random(rng: &dyn Rng) -> Self {
         let mut bytes = vec![0; 32];
         rng.fill(&mut bytes);
@@ -39,10 +39,10 @@ impl fmt::Debug for DataKey {
     }
 }
 
-/// Under which one data key is wrapped. It is another for each, so that the nonce can be the same.
+/// Derives the key that wraps one data key. Each salt yields a different key, so a constant nonce is safe.
 fn wrapping_key(master: &[u8; 32], salt: &[u8]) -> LessSafeKey {
     let secret = Salt::new(HKDF_SHA256, salt).extract(master);
-    let key = secret.expand(&[PURPOSE], &AES_256_GCM).expect("one key is within HKDF's limit");
+    let key = secret.expand(&[PURPOSE], &AES_256_GCM).expect("one key is within HKDF's output limit");
     LessSafeKey::new(UnboundKey::from(key))
 }
 
@@ -50,19 +50,19 @@ fn nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; NONCE_LEN])
 }
 
-/// A new data key, and the same as it is kept: salt ‖ encrypted key ‖ tag.
+/// Generates a data key, and returns it with its wrapped form: salt ‖ encrypted key ‖ tag.
 pub(crate) fn new_key(master: &[u8; 32], rng: &dyn Rng) -> (DataKey, Bytes) {
     let data_key = DataKey::random(rng);
     let mut wrapped = vec![0; SALT];
     rng.fill(&mut wrapped);
     let key = wrapping_key(master, &wrapped);
     let mut sealed = data_key.0.clone();
-    key.seal_in_place_append_tag(nonce(), Aad::empty(), &mut sealed).expect("32 bytes are within GCM's limit");
+    key.seal_in_place_append_tag(nonce(), Aad::empty(), &mut sealed).expect("32 bytes is within GCM's input limit");
     wrapped.extend_from_slice(&sealed);
     (data_key, wrapped.into())
 }
 
-/// A data key out of what is kept of it; `None` where it is under another master key.
+/// Unwraps a data key. Returns `None` if it is corrupt or was wrapped with a different master key.
 pub(crate) fn unwrap(master: &[u8; 32], wrapped: &[u8]) -> Option<DataKey> {
     let (salt, sealed) = wrapped.split_at_checked(SALT)?;
     let mut sealed = sealed.to_vec();
@@ -79,7 +79,7 @@ mod tests {
     fn a_key_opens_under_its_master_only() {
         let rng = SeededRng::new(1);
         let ((one, wrapped), (two, again)) = (new_key(&[1; 32], &rng), new_key(&[1; 32], &rng));
-        assert!(one != two && wrapped != again, "each has its own");
+        assert!(one != two && wrapped != again, "each call should generate a different key");
         assert_eq!(unwrap(&[1; 32], &wrapped), Some(one));
         assert_eq!(unwrap(&[2; 32], &wrapped), None);
         for at in 0..wrapped.len() {

@@ -1,5 +1,5 @@
-//! The cluster in memory: the reference model that operations are tested against. It keeps the key-space manager's promises in the
-//! simplest way there is; what it answers is what [`ozone_client::Client`] would.
+//! An in-memory fake of the cluster, which is the reference model for tests of operations. It implements the OM's
+//! semantics as simply as possible, and returns the same results as [`ozone_client::Client`].
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
@@ -21,7 +21,7 @@ use super::backend::{Backend, ObjectReader, ObjectWriter};
 use crate::body::{Algorithm, Hasher};
 use crate::response::Pieces;
 
-/// Bytes that a reader gives at once.
+/// The number of bytes that a reader returns per call.
 const PIECE: usize = 1000;
 
 #[derive(Clone, Default)]
@@ -32,28 +32,28 @@ pub(crate) struct Twin {
 #[derive(Default)]
 pub(crate) struct State {
     pub buckets: BTreeMap<String, Bucket>,
-    /// Written, not yet committed, and for which replication.
+    /// Blocks that are written but not yet committed, with their replication.
     blocks: HashMap<u64, (String, Bytes)>,
-    /// How keys came about.
+    /// The origin of each key commit, in order.
     pub origins: Vec<om::KeyOrigin>,
     data: HashMap<u64, Bytes>,
     sequence: u64,
     pub now_ms: u64,
-    /// Largest inline value of buckets made from now on.
+    /// The maximum size of an inline value in buckets that are created from now on.
     pub inline_max: u32,
-    /// Readers fail behind this many bytes.
+    /// If set, readers fail after this many bytes.
     pub fail_read_at: Option<u64>,
-    /// The next commit fails so.
+    /// If set, the next commit fails with this error.
     pub fail_commit: Option<Error>,
-    /// Another client's empty object is there just before the next commit to its key.
+    /// If set, another client creates an empty object at the same key just before the next commit.
     pub is_raced: bool,
-    /// Calls so far, by name,
+    /// The number of calls so far, by method name.
     pub calls: BTreeMap<&'static str, u32>,
-    /// and the longest that one of them may have taken.
+    /// The longest time that any call had left until its deadline.
     pub longest: Duration,
-    /// Whose buckets are that links lead to, by the link's name.
+    /// The owner of each link's source bucket, by the link's name.
     pub owners: BTreeMap<String, String>,
-    /// Lists of rights are in force, and give these users everything.
+    /// If set, native ACLs are enabled and give these users full access.
     pub lists: Option<Vec<&'static str>>,
 }
 
@@ -62,7 +62,7 @@ pub(crate) struct Bucket {
     pub keys: BTreeMap<Bytes, om::KeyInfo>,
     pub uploads: BTreeMap<(Bytes, String), Upload>,
     settings: BTreeMap<i32, Bytes>,
-    /// Uploads completed, with the generation they made.
+    /// The generation that each completed upload created, by upload ID.
     completed: BTreeMap<String, u64>,
 }
 
@@ -77,7 +77,7 @@ fn no_key() -> Error {
     Error::new(ErrorCode::KeyNotFound, "no such key")
 }
 
-/// There are no versions here but `null`.
+/// Rejects every version except `null`, because the fake does not implement versioning.
 fn require_null(version: &str) -> Result<(), Error> {
     match version {
         "" | "null" => Ok(()),
@@ -85,7 +85,7 @@ fn require_null(version: &str) -> Result<(), Error> {
     }
 }
 
-/// What a bucket stands under: those of tenants with their volume.
+/// Returns a bucket's key in [`State::buckets`]. A tenant's bucket is prefixed with its volume.
 fn known_as(address: Option<om::BucketAddress>) -> String {
     let om::BucketAddress { volume, bucket } = address.unwrap_or_default();
     if volume == "s3v" { bucket } else { format!("{volume}/{bucket}") }
@@ -96,20 +96,21 @@ fn no_upload() -> Error {
 }
 
 impl State {
+    /// Records a call, and checks its deadline and authorization.
     fn call(&mut self, ctx: &CallContext, name: &'static str) -> Result<(), Error> {
         let left = ctx.deadline.saturating_duration_since(tokio::time::Instant::now());
-        assert!(!left.is_zero(), "{name} has no time left, however slowly a body came");
+        assert!(!left.is_zero(), "{name} was called after its deadline; a slow body must not use up the timeout");
         self.longest = self.longest.max(left);
         *self.calls.entry(name).or_default() += 1;
         let user = ctx.user.as_deref();
         match (name, &self.lists) {
             ("lookup_bucket", _) => Ok(()),
             _ if ctx.is_judged => Ok(()),
-            // Who may have buckets is not for S3's rules to say.
+            // The S3 rules do not control which users may create and list buckets.
             ("create_bucket" | "list_buckets", None) if user.is_some_and(|user| !user.is_empty()) => Ok(()),
             (_, Some(users)) if user.is_some_and(|user| users.contains(&user)) => Ok(()),
-            (_, Some(_)) => Err(Error::new(ErrorCode::PermissionDenied, "no list gives that")),
-            (_, None) => panic!("{name} is called for {user:?}, and nobody judged whether they may"),
+            (_, Some(_)) => Err(Error::new(ErrorCode::PermissionDenied, "denied by native ACLs")),
+            (_, None) => panic!("{name} was called for {user:?} without authorization"),
         }
     }
 
@@ -125,8 +126,8 @@ impl State {
     fn take_blocks(&mut self, blocks: &[common::Block], replication: &str) -> Bytes {
         let mut bytes = BytesMut::new();
         for block in blocks {
-            let (written_for, more) = self.blocks.remove(&block.id).expect("a block is committed once");
-            assert_eq!(written_for, replication, "blocks are kept as their key says");
+            let (written_for, more) = self.blocks.remove(&block.id).expect("a block should be committed only once");
+            assert_eq!(written_for, replication, "a block's replication should match its key's");
             bytes.extend_from_slice(&more);
         }
         bytes.freeze()
@@ -134,20 +135,20 @@ impl State {
 }
 
 impl Twin {
-    /// The bytes of everything that is stored, as they lie there.
+    /// Returns the raw stored bytes of all parts and objects.
     pub fn stored(&self) -> Vec<Bytes> {
         let state = self.state.lock();
         let parts = state.buckets.values().flat_map(|bucket| bucket.uploads.values()).flat_map(|upload| &upload.parts);
         parts.map(|(_, (_, bytes))| bytes.clone()).chain(state.data.values().cloned()).collect()
     }
 
-    /// The stored bytes of a part.
+    /// Returns the raw stored bytes of a part.
     pub fn part(&self, bucket: &str, key: &'static str, upload: &str, part: u32) -> Bytes {
         let state = self.state.lock();
         state.buckets[bucket].uploads[&(key.into(), upload.to_owned())].parts[&part].1.clone()
     }
 
-    /// Changes the stored bytes of a key.
+    /// Modifies the raw stored bytes of a key.
     pub fn change(&self, bucket: &str, key: &str, change: impl FnOnce(&mut [u8])) {
         let mut state = self.state.lock();
         let generation = state.buckets[bucket].keys[key.as_bytes()].content;
@@ -166,22 +167,22 @@ fn check(conditions: Option<&om::Conditions>, existing: Option<&om::KeyInfo>) ->
     };
     let meta = key.meta.clone().unwrap_or_default();
     if conditions.if_absent {
-        return Err(Error::new(ErrorCode::KeyAlreadyExists, "the key exists already"));
+        return Err(Error::new(ErrorCode::KeyAlreadyExists, "the key already exists"));
     }
     if by_tag && (meta.etag_md5 != conditions.if_match_md5 || meta.etag_parts != conditions.if_match_parts) {
-        return Err(Error::new(ErrorCode::PreconditionFailed, "another etag"));
+        return Err(Error::new(ErrorCode::PreconditionFailed, "the ETag does not match"));
     }
     let unless = !conditions.unless_md5.is_empty() && meta.etag_md5 == conditions.unless_md5;
     if unless && meta.etag_parts == conditions.unless_parts {
-        return Err(Error::new(ErrorCode::PreconditionFailed, "this etag"));
+        return Err(Error::new(ErrorCode::PreconditionFailed, "the ETag matches If-None-Match"));
     }
     if conditions.if_generation != 0 && conditions.if_generation != key.generation {
-        return Err(Error::new(ErrorCode::KeyChanged, "another generation"));
+        return Err(Error::new(ErrorCode::KeyChanged, "the generation has changed"));
     }
     Ok(())
 }
 
-/// Whose an object will be.
+/// Returns the owner of a new object.
 fn owner_of(meta: Option<&om::ObjectMeta>, writer: &str, bucket: &om::BucketInfo) -> String {
     let is_bucket_owners = writer.is_empty() || meta.is_some_and(|meta| meta.is_bucket_owners);
     if is_bucket_owners { bucket.owner.clone() } else { writer.to_owned() }
@@ -191,13 +192,13 @@ fn page_limit(limit: u32) -> usize {
     if limit == 0 { LIST_LIMIT_MAX as usize } else { limit.min(LIST_LIMIT_MAX) as usize }
 }
 
-/// How an object is kept.
+/// Returns an object's replication, which defaults to its bucket's.
 fn replication_of(meta: Option<&om::ObjectMeta>, bucket: &om::BucketInfo) -> String {
     let own = meta.map(|meta| &meta.replication).filter(|own| !own.is_empty());
     own.unwrap_or(&bucket.replication).clone()
 }
 
-/// The common prefix that a name falls under.
+/// Returns the common prefix under which a listing groups `name`, if any.
 pub(crate) fn common_prefix(name: &[u8], prefix: &[u8], delimiter: &[u8]) -> Option<Bytes> {
     let rest = name.strip_prefix(prefix).filter(|_| !delimiter.is_empty())?;
     let at = rest.windows(delimiter.len()).position(|window| window == delimiter)?;
@@ -282,7 +283,7 @@ impl Backend for Twin {
         let mut state = self.state.lock();
         state.call(ctx, "list_buckets")?;
         if state.buckets.is_empty() {
-            return Err(Error::new(ErrorCode::VolumeNotFound, "the volume comes with its first bucket"));
+            return Err(Error::new(ErrorCode::VolumeNotFound, "the volume is created with its first bucket"));
         }
         let mut all: Vec<om::BucketInfo> = state
             .buckets
@@ -315,7 +316,7 @@ impl Backend for Twin {
         state.call(ctx, "delete_bucket")?;
         let bucket = state.bucket(request.address.clone())?;
         if !bucket.keys.is_empty() || !bucket.uploads.is_empty() {
-            return Err(Error::new(ErrorCode::BucketNotEmpty, "the bucket still has keys"));
+            return Err(Error::new(ErrorCode::BucketNotEmpty, "the bucket is not empty"));
         }
         state.buckets.remove(&known_as(request.address));
         Ok(om::Empty {})
@@ -344,16 +345,16 @@ impl Backend for Twin {
         };
         let bucket = state.bucket(request.bucket)?;
         if request.bucket_id != bucket.info.id {
-            return Err(Error::new(ErrorCode::BucketChanged, "another bucket"));
+            return Err(Error::new(ErrorCode::BucketChanged, "the bucket ID has changed"));
         }
         check(request.conditions.as_ref(), bucket.keys.get(&request.key))?;
         if request.is_inline && bytes.len() > bucket.info.inline_max as usize {
-            return Err(Error::new(ErrorCode::TooLarge, "inline bytes"));
+            return Err(Error::new(ErrorCode::TooLarge, "the inline value is too large"));
         }
         assert_eq!(bytes.len() as u64, request.length);
         if request.append {
             let key = bucket.keys.get_mut(&request.key).ok_or_else(no_key)?;
-            // Its bytes stay, so `content` does, and both are found by it.
+            // An append keeps the existing bytes, so `content` stays the same and identifies the old and the new data.
             (key.generation, key.length, key.modified_ms) = (generation, key.length + request.length, now_ms);
             key.meta = Some(om::ObjectMeta {
                 etag_md5: Bytes::new(),
@@ -393,7 +394,7 @@ impl Backend for Twin {
         let info = bucket.keys.get(&request.key).cloned().ok_or_else(no_key)?;
         require_null(&request.version)?;
         if request.content != 0 && request.content != info.content {
-            return Err(Error::new(ErrorCode::KeyChanged, "another generation"));
+            return Err(Error::new(ErrorCode::KeyChanged, "the generation has changed"));
         }
         let is_inline = inline_max != 0 && info.length <= inline_max.into();
         let inline = if is_inline { state.data[&info.content].clone() } else { Bytes::new() };
@@ -464,7 +465,7 @@ impl Backend for Twin {
         state.call(ctx, "set_s3_acl")?;
         let key = state.bucket(request.bucket)?.keys.get_mut(&request.key).ok_or_else(no_key)?;
         if request.if_generation != 0 && request.if_generation != key.generation {
-            return Err(Error::new(ErrorCode::KeyChanged, "another generation"));
+            return Err(Error::new(ErrorCode::KeyChanged, "the generation has changed"));
         }
         key.meta.get_or_insert_default().acl = request.acl;
         Ok(om::KeyCommitted { generation: key.generation, modified_ms: key.modified_ms, ..Default::default() })
@@ -475,7 +476,7 @@ impl Backend for Twin {
         state.call(ctx, "set_lock")?;
         let bucket = state.bucket(request.bucket)?;
         if bucket.info.lock.is_none() {
-            return Err(Error::new(ErrorCode::LockNotEnabled, "no object lock"));
+            return Err(Error::new(ErrorCode::LockNotEnabled, "Object Lock is not enabled"));
         }
         let key = bucket.keys.get_mut(&request.key).ok_or_else(no_key)?;
         let (lock, wanted) = (key.meta.get_or_insert_default().lock.get_or_insert_default(), request.lock.unwrap());
@@ -561,7 +562,7 @@ impl Backend for Twin {
         let upload = bucket.uploads.get_mut(&id).ok_or_else(no_upload)?;
         let asked = upload.meta.checksum.as_ref().map_or(0, |sum| sum.algorithm);
         if asked != 0 && request.checksum.as_ref().is_some_and(|sum| sum.algorithm != asked) {
-            return Err(Error::invalid("another algorithm"));
+            return Err(Error::invalid("the checksum algorithm differs from the upload's"));
         }
         let info = om::PartInfo {
             part: request.part,
@@ -653,12 +654,12 @@ impl Backend for Twin {
         };
         check(request.conditions.as_ref(), bucket.keys.get(&request.key))?;
         if request.parts.windows(2).any(|pair| pair[0].part >= pair[1].part) {
-            return Err(Error::new(ErrorCode::InvalidPartOrder, "not in order"));
+            return Err(Error::new(ErrorCode::InvalidPartOrder, "the parts are not in ascending order"));
         }
         let mut parts = Vec::new();
         let mut bytes = BytesMut::new();
         for (at, named) in request.parts.iter().enumerate() {
-            let bad = || Error::new(ErrorCode::InvalidPart, "a part is not as named");
+            let bad = || Error::new(ErrorCode::InvalidPart, "a listed part is missing or does not match");
             let (info, data) = upload.parts.get(&named.part).ok_or_else(bad)?;
             let sum = named.checksum.as_ref().filter(|sum| sum.algorithm != 0);
             let same = |sum: &om::Checksum| {
@@ -675,16 +676,16 @@ impl Backend for Twin {
         }
         let length = parts.iter().map(|part| part.length).sum();
         if request.expected_length != 0 && request.expected_length != length {
-            return Err(Error::invalid("another length"));
+            return Err(Error::invalid("the object's length does not match"));
         }
         let kind = upload.meta.checksum.clone().or_else(|| request.checksum.clone());
-        // What is encrypted cannot be hashed here. The OM needs no bytes for that.
+        // The fake cannot compute a full-object checksum from ciphertext. The real OM does not need the data for that.
         let hashed = |kind: &om::Checksum| kind.algorithm != 0 && (kind.composite || upload.meta.encryption.is_none());
         let computed = kind.filter(hashed).map(|kind| whole(&kind, &parts, &bytes));
         if let Some(expected) = request.checksum.as_ref().filter(|sum| sum.algorithm != 0)
             && computed.as_ref().is_none_or(|sum| (sum.algorithm, &sum.value) != (expected.algorithm, &expected.value))
         {
-            return Err(Error::new(ErrorCode::ChecksumMismatch, "another checksum"));
+            return Err(Error::new(ErrorCode::ChecksumMismatch, "the checksum does not match"));
         }
         let joined: Vec<u8> = parts.iter().flat_map(|part| part.md5.to_vec()).collect();
         let info = om::KeyInfo {
@@ -737,7 +738,7 @@ impl Backend for Twin {
         found: &om::KeyFound,
         range: Range<u64>,
     ) -> Result<TwinReader, Error> {
-        let info = found.info.as_ref().expect("a key");
+        let info = found.info.as_ref().expect("the lookup result should contain a key");
         assert!(range.start <= range.end && range.end <= info.length, "{range:?} of {}", info.length);
         let mut state = self.state.lock();
         state.call(ctx, "reader")?;
@@ -746,16 +747,16 @@ impl Backend for Twin {
     }
 }
 
-/// The checksum of an object of parts, from its bytes.
+/// Computes the checksum of a multipart object: from its data, or from its parts' checksums if `kind` is composite.
 fn whole(kind: &om::Checksum, parts: &[om::PartInfo], bytes: &[u8]) -> om::Checksum {
-    let algorithm = Algorithm::from_number(kind.algorithm).expect("a known algorithm");
+    let algorithm = Algorithm::from_number(kind.algorithm).expect("the checksum algorithm should be known");
     let mut hasher = Hasher::new(algorithm);
     if !kind.composite {
         hasher.update(bytes);
         return hasher.finish().to_om();
     }
     for part in parts {
-        hasher.update(&part.checksum.as_ref().expect("a part's checksum").value);
+        hasher.update(&part.checksum.as_ref().expect("every part should have a checksum").value);
     }
     om::Checksum { composite: true, parts: parts.len() as u32, ..hasher.finish().to_om() }
 }
@@ -774,7 +775,7 @@ impl ObjectWriter for TwinWriter {
     }
 
     async fn finish(self, ctx: &CallContext) -> Result<Written, Error> {
-        assert!(tokio::time::Instant::now() < ctx.deadline, "bytes that came slowly still have time to be written");
+        assert!(tokio::time::Instant::now() < ctx.deadline, "a slow body must not use up the write's timeout");
         let bytes = self.bytes.freeze();
         let mut written = Written { length: bytes.len() as u64, crc32c: crc32c(&bytes), ..Written::default() };
         if bytes.is_empty() {

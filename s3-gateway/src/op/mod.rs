@@ -1,13 +1,14 @@
-//! The operations: what each gets, and which function serves it.
+//! The S3 operations: the request type that they receive, their shared helpers, and the dispatch to their handlers.
 //!
 //! ```text
-//!   put      body ──▶ writer (datanodes) ──▶ the body's end: all its claims hold ──▶ commit (OM)
-//!   get      look-up (OM) ──▶ conditions, range ──▶ reader (datanodes) ──▶ first byte ──▶ answer ──▶ the rest
-//!   copy     look-up ──▶ reader ──▶ hashes, writer ──▶ commit
-//!   others   one call to the OM, and its answer as headers or a document
+//!   put      body ──▶ writer (datanodes) ──▶ verify length and digests ──▶ commit (OM)
+//!   get      lookup (OM) ──▶ conditions, range ──▶ reader (datanodes) ──▶ first byte ──▶ response ──▶ rest
+//!   copy     lookup ──▶ reader ──▶ hashes, writer ──▶ commit
+//!   others   one call to the OM, whose reply becomes response headers or an XML document
 //! ```
-//! Nothing is visible before its commit, and nothing is committed that was not verified. Dropping an operation at any point, as when a
-//! client goes away, leaves at most blocks that belong to nothing and go back with their grant.
+//! A write is invisible until it is committed, and is committed only after it is verified. If an operation is dropped
+//! at any point, such as when the client disconnects, it leaves at most unreferenced blocks, which are freed when their
+//! grant ends.
 
 mod acl;
 mod admit;
@@ -96,43 +97,44 @@ use crate::response::Response;
 use crate::route::{Op, Query, Target};
 use crate::xml::Writer;
 
-/// A request that has passed the gate and the router.
+/// A request that has been authenticated and routed.
 pub(crate) struct Request {
-    /// Who asks.
+    /// The caller's identity.
     pub identity: Verified,
-    /// Its id, from here to the disks.
+    /// The request ID, which is passed to every role that handles the request.
     pub id: Arc<str>,
-    /// What is asked for.
+    /// The requested operation.
     pub op: Op,
-    /// On what.
+    /// The service, bucket or object that the operation applies to.
     pub target: Target,
-    /// The parameters, among them only such as the operation takes.
+    /// The query parameters. The router has checked that the operation accepts them.
     pub query: Query,
-    /// The headers; `aws-chunked` is gone from `Content-Encoding`.
+    /// The request headers, with `aws-chunked` removed from `Content-Encoding`.
     pub headers: HeaderMap,
-    /// The body, which nobody has read yet.
+    /// The request body, which has not been read yet.
     pub body: Body,
-    /// Over which connection it came.
+    /// The client's address and whether the connection uses TLS.
     pub peer: Peer,
-    /// Tags that its body sets, where that was read.
+    /// The tags that the body sets, once the body has been parsed.
     pub tags: Option<HashMap<String, String>>,
-    /// Whether it may go on.
+    /// The result of authorization.
     pub admission: Admission,
 }
 
 impl Request {
-    /// The bucket.
+    /// Returns the name of the target bucket.
     ///
     /// # Errors
-    /// `InternalError` where there is none: the router gives operations only what the table says they are about.
+    /// `InternalError` if the target has no bucket. That would be a bug, because the router matches each operation to
+    /// its kind of target.
     pub fn bucket(&self) -> S3Result<&BucketName> {
         self.target.bucket().ok_or_else(|| misrouted(self.op))
     }
 
-    /// The key.
+    /// Returns the key of the target object.
     ///
     /// # Errors
-    /// As [`Request::bucket`].
+    /// `InternalError` if the target is not an object. See [`Request::bucket`].
     pub fn key(&self) -> S3Result<&KeyName> {
         match &self.target {
             Target::Object(_, key) => Ok(key),
@@ -140,24 +142,25 @@ impl Request {
         }
     }
 
-    /// The volume of the user's buckets: a name is another bucket for users of another tenant.
+    /// Returns the volume that contains the caller's buckets. Each tenant has its own volume, and so its own bucket
+    /// names.
     pub fn volume(&self) -> &Arc<str> {
         &self.identity.account().volume
     }
 
-    /// The bucket as the OM is asked for it.
+    /// Returns the target bucket's address for calls to the OM.
     ///
     /// # Errors
-    /// As [`Request::bucket`].
+    /// The same as [`Request::bucket`].
     pub fn bucket_address(&self) -> S3Result<BucketAddress> {
         let bucket = self.bucket()?.as_str().to_owned();
         Ok(BucketAddress { volume: self.volume().to_string(), bucket })
     }
 
-    /// The multipart upload that the query names.
+    /// Returns the `uploadId` query parameter.
     ///
     /// # Errors
-    /// `NoSuchUpload` where it names none that could be.
+    /// `NoSuchUpload` if the parameter is missing, empty or not valid text.
     pub fn upload(&self) -> S3Result<String> {
         match self.query.text("uploadId") {
             Ok(Some(upload)) if !upload.is_empty() => Ok(upload.to_owned()),
@@ -165,30 +168,30 @@ impl Request {
         }
     }
 
-    /// For calls into the cluster on the user's behalf, which end in `timeout`.
+    /// Returns the context for calls to the cluster on the caller's behalf, with a deadline of `timeout` from now.
     fn context_by(&self, admission: Admission, timeout: Duration) -> CallContext {
-        // Who was not judged acts for nobody, and the cluster refuses that.
+        // A request that has not been authorized carries no user, so the cluster rejects its calls.
         let user = (admission != Admission::None).then(|| self.identity.user().clone());
         let ctx = CallContext::new(self.id.clone(), user, timeout);
         if admission == Admission::ByRules { ctx.judged() } else { ctx }
     }
 }
 
-/// The action that a request is, on what it names.
+/// Returns the IAM action that a request performs on its target.
 fn action(request: &Request) -> Action {
     access::action(request.op, request.query.has("versionId"))
 }
 
-/// The source of a copy as policies name it; `None` where there is none that could be.
+/// Returns the copy source as it appears in policy conditions, or `None` if the header is missing or invalid.
 pub(crate) fn copy_source_name(headers: &HeaderMap) -> Option<Vec<u8>> {
     copy::CopySource::read(headers, copy::COPY_SOURCE).ok().map(|source| source.name())
 }
 
 fn misrouted(op: Op) -> S3Error {
-    Error::internal(format!("the router gave {} a target of another kind", op.name())).into()
+    Error::internal(format!("{} was routed with the wrong kind of target", op.name())).into()
 }
 
-/// An object, and on whose behalf it is used.
+/// The address of an object, together with the context and authorization with which a request accesses it.
 pub(crate) struct Place {
     ctx: CallContext,
     admission: Admission,
@@ -204,7 +207,7 @@ impl Place {
 }
 
 impl<B: Backend> Gateway<B> {
-    /// How long an operation may take, not counting the transfer of its body.
+    /// Returns the timeout for an operation, which excludes the transfer of its body.
     fn timeout(&self) -> Duration {
         self.config.request_timeout.duration()
     }
@@ -213,23 +216,25 @@ impl<B: Backend> Gateway<B> {
         request.context_by(request.admission, self.timeout())
     }
 
+    /// Returns a reference to the request's target object.
     fn place(&self, request: &Request) -> S3Result<Place> {
         let (bucket, key) = (request.bucket()?.as_str().to_owned(), request.key()?.to_shared());
         let volume = request.volume().clone();
         Ok(Place { ctx: self.ctx(request), admission: request.admission, volume, bucket, key })
     }
 
-    /// An object that a request speaks of besides its target; who may use it is judged when it is looked up.
+    /// Returns a reference to an object other than the request's target, such as a copy source. Access to the object is
+    /// authorized when it is looked up.
     fn place_beside(&self, request: &Request, bucket: &str, key: Bytes) -> Place {
         let ctx = request.context_by(Admission::None, self.timeout());
         let volume = request.volume().clone();
         Place { ctx, admission: Admission::None, volume, bucket: bucket.to_owned(), key }
     }
 
-    /// A bucket with its settings; may be a second old.
+    /// Returns a bucket and its settings from the cache. The result may be up to one second old.
     ///
     /// # Errors
-    /// `NoSuchBucket`; those of a cluster that does not answer.
+    /// `NoSuchBucket`, or an error from the call to the OM.
     async fn bucket(&self, request: &Request, name: &str) -> S3Result<Arc<Bucket>> {
         let (ctx, volume) = (request.context_by(Admission::None, self.timeout()), request.volume());
         let ask = |known| self.ask_for_bucket(&ctx, volume, name, known);
@@ -239,14 +244,14 @@ impl<B: Backend> Gateway<B> {
         })
     }
 
-    /// The request's bucket as it is now.
+    /// Returns the request's bucket, bypassing the cache.
     async fn fresh_bucket(&self, request: &Request) -> S3Result<Arc<Bucket>> {
         let name = request.bucket()?.as_str();
         self.buckets.forget(request.volume(), name);
         self.bucket(request, name).await
     }
 
-    /// A bucket for a request whose signature was not verified.
+    /// Returns a bucket of the default S3 volume for an unauthenticated request.
     async fn find_bucket_for_stranger(&self, ctx: &CallContext, bucket: &BucketName) -> S3Result<Arc<Bucket>> {
         let name = bucket.as_str();
         Ok(self.buckets.get_for_stranger(name, |known| self.ask_for_bucket(ctx, S3_VOLUME, name, known)).await?)
@@ -263,8 +268,8 @@ impl<B: Backend> Gateway<B> {
         self.client.lookup_bucket(ctx, om::LookupBucket { address: Some(address), known_settings }).await
     }
 
-    /// Refuses a key of the client's that others could have read on its way (S3 User Guide, "Using server-side encryption with customer-provided keys").
-    /// Whoever is on this host sends nothing past them.
+    /// Rejects an SSE-C key that an eavesdropper could have read (S3 User Guide, "Using server-side encryption with
+    /// customer-provided keys"). Loopback clients are exempt, because their traffic does not leave the host.
     fn check_keys_are_secret(&self, request: &Request) -> S3Result<()> {
         let Peer { client, secure } = request.peer;
         if secure || self.config.plain_customer_keys || client.to_canonical().is_loopback() {
@@ -273,13 +278,14 @@ impl<B: Backend> Gateway<B> {
         match brings_key(&request.headers) {
             true => Err(S3Error::new(
                 S3Code::InvalidRequest,
-                "requests that bring a key for encryption must be made over a secure connection",
+                "requests with an SSE-C key must be made over a secure connection",
             )),
             false => Ok(()),
         }
     }
 
-    /// Refuses where a bucket is not the one that the client takes it for (S3 User Guide, "Verifying bucket ownership").
+    /// Rejects a request if a bucket's owner is not the owner that the client expects (S3 User Guide, "Verifying bucket
+    /// ownership").
     async fn check_owners(&self, request: &Request) -> S3Result<()> {
         let check = async |bucket: &str, expected: &HeaderValue| match self.bucket(request, bucket).await? {
             known if known.owner.as_bytes() == expected.as_bytes() => Ok(()),
@@ -299,23 +305,24 @@ impl<B: Backend> Gateway<B> {
         Ok(())
     }
 
-    /// The document that a request brings, of at most `max` bytes, and the memory it takes. Deadlines of calls on its behalf begin behind
-    /// this: the client's speed is not theirs.
+    /// Reads a request body of at most `max` bytes, and returns it with its memory reservation. Create call contexts
+    /// after this, so that a slow client does not use up their deadlines.
     ///
     /// # Errors
-    /// `SlowDown` where others have the memory, and those of [`Body::collect`].
+    /// `SlowDown` if no memory is available, or an error from [`Body::collect`].
     async fn document(&self, request: &mut Request, max: usize) -> S3Result<(Bytes, Reservation)> {
         let bytes = request.body.length().unwrap_or(u64::MAX).min(max as u64);
         let reservation = self.memory.reserve(bytes).await?;
         Ok((request.body.collect(max).await?, reservation))
     }
 
-    /// Memory for a window of a write of `length` bytes.
+    /// Reserves the buffer memory for a write of `length` bytes.
     async fn reserve_write(&self, length: u64) -> S3Result<Reservation> {
         Ok(self.memory.reserve(length.min(self.write_window())).await?)
     }
 
-    /// Memory for a copy: taken at once, since two that each hold half of what they need would wait for each other.
+    /// Reserves the read and write buffers of a copy in one step. Two copies that each held only one of them could
+    /// deadlock.
     async fn reserve_copy(&self, length: u64) -> S3Result<Reservation> {
         Ok(self.memory.reserve(length.min(self.read_window()) + length.min(self.write_window())).await?)
     }
@@ -325,14 +332,14 @@ impl<B: Backend> Gateway<B> {
         tuning.read_size.get().saturating_mul(tuning.prefetch as u64)
     }
 
-    /// Chunks of two blocks on their way to the datanodes, and two batches that are hashed.
+    /// Returns the buffer size of a write: in-flight chunks for two blocks, plus two batches that are being hashed.
     fn write_window(&self) -> u64 {
         const CHUNKS: u64 = 8;
         self.config.client.chunk_size.get().saturating_mul(CHUNKS)
     }
 }
 
-/// A checksum's value as headers and documents show it: with the count of parts where it is a checksum of checksums.
+/// Formats a checksum for headers and documents. A composite checksum has the number of parts as a suffix.
 fn checksum_text(sum: &om::Checksum) -> String {
     let mut text = STANDARD.encode(&sum.value);
     if sum.composite && sum.parts != 0 {
@@ -346,7 +353,7 @@ const fn checksum_type(composite: bool) -> &'static str {
     if composite { "COMPOSITE" } else { "FULL_OBJECT" }
 }
 
-/// Writes the element of a checksum, and that of its type where it is an object's.
+/// Writes a checksum element. `with_type` adds the `ChecksumType` element, which objects have but parts do not.
 fn write_checksum(out: &mut Writer, sum: Option<&om::Checksum>, with_type: bool) {
     let Some(sum) = sum else { return };
     let Some(algorithm) = Algorithm::from_number(sum.algorithm) else { return };
@@ -356,10 +363,10 @@ fn write_checksum(out: &mut Writer, sum: Option<&om::Checksum>, with_type: bool)
     }
 }
 
-/// Serves a request.
+/// Authorizes a request and runs its operation.
 ///
 /// # Errors
-/// What the client is told.
+/// The error to return to the client.
 pub(crate) async fn serve<B: Backend>(gateway: &Arc<Gateway<B>>, mut request: Request) -> S3Result<Response> {
     gateway.check_keys_are_secret(&request)?;
     gateway.check_owners(&request).await?;

@@ -1,4 +1,4 @@
-//! Requests against the operations, from router to answer, over the cluster in memory.
+//! A test fixture that sends requests through the router and the operations to an in-memory fake backend.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -30,20 +30,20 @@ use crate::response::Response;
 use crate::route::{self, Query, Target};
 use crate::xml::parse;
 
-/// UTC at the beginning of a test: Sun, 06 Nov 1994 08:49:37 GMT.
+/// The time at the start of a test: Sun, 06 Nov 1994 08:49:37 GMT.
 pub(super) const NOW_MS: u64 = 784_111_777_000;
 
 pub(super) fn base64_md5(bytes: &[u8]) -> String {
     STANDARD.encode(md5(bytes))
 }
 
-/// A gateway over a cluster in memory, with the bucket `bucket` in it.
+/// A gateway with a fake backend that contains a bucket named `bucket`.
 pub(super) struct Fixture {
     pub gateway: Arc<Gateway<Twin>>,
     pub twin: Twin,
 }
 
-/// A request to be.
+/// A request builder.
 #[derive(Clone)]
 pub(super) struct Call {
     method: Method,
@@ -52,7 +52,7 @@ pub(super) struct Call {
     pub body: Vec<Bytes>,
     user: &'static str,
     peer: Peer,
-    /// Statements that they were given, where they were any.
+    /// The statements of the user's identity policy, if the user has one.
     given: Option<String>,
     tenant: Option<&'static str>,
 }
@@ -82,7 +82,7 @@ impl Call {
         self
     }
 
-    /// A body in pieces of `piece` bytes.
+    /// Sets a body that arrives in fragments of `fragment_size` bytes.
     pub fn pieces(mut self, body: &Bytes, piece: usize) -> Self {
         self.body = (0..body.len()).step_by(piece).map(|at| body.slice(at..body.len().min(at + piece))).collect();
         self
@@ -93,19 +93,19 @@ impl Call {
         self
     }
 
-    /// Over another connection than a plain one on this host.
+    /// Sets the client's address and whether it uses TLS. The default is plain HTTP from localhost.
     pub fn from(mut self, client: IpAddr, secure: bool) -> Self {
         self.peer = Peer { client, secure };
         self
     }
 
-    /// The user has a policy with these statements.
+    /// Gives the user an identity policy with these statements.
     pub fn given(mut self, statements: impl Into<String>) -> Self {
         self.given = Some(statements.into());
         self
     }
 
-    /// The user is one of a tenant's.
+    /// Makes the user a member of a tenant.
     pub fn tenant(mut self, tenant: &'static str) -> Self {
         self.tenant = Some(tenant);
         self
@@ -123,15 +123,15 @@ impl Call {
     }
 }
 
-/// An answer, read to its end.
+/// A response whose body has been read to the end.
 #[derive(Debug)]
 pub(super) struct Answer {
     pub status: u16,
-    /// Of an error.
+    /// The S3 error code, or empty on success.
     pub code: &'static str,
     pub headers: HeaderMap,
     pub body: Bytes,
-    /// The body broke off.
+    /// The error that aborted the body, if any.
     pub broken: Option<Error>,
 }
 
@@ -155,7 +155,7 @@ impl Answer {
         self.header("etag").unwrap().to_owned()
     }
 
-    /// The texts of all elements of a name, wherever they stand.
+    /// Returns the text of every XML element called `name`, at any depth.
     pub fn all(&self, root: &str, name: &str) -> Vec<String> {
         fn walk(element: &crate::xml::Element<'_>, name: &str, out: &mut Vec<String>) {
             if element.name() == name {
@@ -171,7 +171,7 @@ impl Answer {
         out
     }
 
-    /// The text of the only element of a name.
+    /// Returns the text of the XML element called `name`, and asserts that there is exactly one.
     #[track_caller]
     pub fn one(&self, root: &str, name: &str) -> String {
         let found = self.all(root, name);
@@ -185,7 +185,7 @@ impl Fixture {
         Self::with(|_| ()).await
     }
 
-    /// One with settings of its own.
+    /// Creates a fixture with custom settings.
     pub async fn with(change: impl FnOnce(&mut Config)) -> Self {
         let mut config = Config::default();
         change(&mut config);
@@ -195,7 +195,7 @@ impl Fixture {
         let env = Env { clock, rng: Arc::new(SeededRng::new(1)), disk: Arc::new(MemDisk::default()) };
         let kms = find_kms(&config.kms, &env).unwrap();
         let keys = Keys::new([8; 32], kms, env.rng.clone());
-        // Everybody is a user but `nobody`.
+        // Every user exists except `nobody`.
         let lookup = Box::new(|om::LookupSecret { access_key: user, .. }| {
             let found = match &*user {
                 "nobody" => Err(Error::new(ErrorCode::SecretNotFound, "no such user")),
@@ -273,7 +273,7 @@ impl Fixture {
         self.send(call("GET", format!("/bucket/{key}"))).await
     }
 
-    /// What no failed request may change.
+    /// Returns the number of keys in the bucket, which a failed request must not change.
     pub fn key_count(&self) -> usize {
         self.twin.state.lock().buckets["bucket"].keys.len()
     }

@@ -1,4 +1,5 @@
-//! Gets a small document that an admin named: out of a file, or over HTTP, with TLS as this machine trusts it.
+//! Fetches a small document from a configured location: a file, or an HTTP(S) URL. HTTPS uses the system's trusted
+//! certificates.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,12 +9,12 @@ use http::{Request, StatusCode, Uri, header};
 use ozone_common::env::Env;
 use ozone_http_client::{BodyLimit, Client};
 
-/// How long a server may take.
+/// The timeout for an HTTP request.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// LIMIT: bytes of a document.
+/// LIMIT: maximum size in bytes of a document that is fetched over HTTP.
 const LENGTH_MAX: usize = 256 << 10;
 
-/// Whether [`fetch`] can be asked for it.
+/// Returns whether `location` is an absolute `file:` path or an HTTP(S) URL, which [`fetch`] supports.
 pub(crate) fn is_place(from: &str) -> bool {
     from.strip_prefix("file:").is_some_and(|path| path.starts_with('/'))
         || from
@@ -21,21 +22,21 @@ pub(crate) fn is_place(from: &str) -> bool {
             .is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.host().is_some())
 }
 
-/// Gets a document from `file:/PATH` or a URL of HTTP.
+/// Fetches a document from `file:/PATH` or an HTTP(S) URL.
 ///
 /// # Errors
-/// What went wrong, for an admin.
+/// A message for the admin that describes the failure.
 pub(super) async fn fetch(from: &str, env: &Env) -> Result<Bytes, String> {
     if let Some(path) = from.strip_prefix("file:") {
         return env.disk.read(Path::new(path)).map(Bytes::from).map_err(|error| error.to_string());
     }
     let request = Request::get(from).header(header::ACCEPT, "application/json").body(Bytes::new());
-    let request = request.map_err(|error| format!("no URL: {error}"))?;
+    let request = request.map_err(|error| format!("invalid URL: {error}"))?;
     let response = Client::new(TIMEOUT, BodyLimit::Reject(LENGTH_MAX)).send(request).await;
     let response = response.map_err(|error| error.to_string())?;
     match response.status() {
         StatusCode::OK => Ok(response.into_body()),
-        status => Err(format!("it answered {status}")),
+        status => Err(format!("the server returned HTTP status {status}")),
     }
 }
 

@@ -1,6 +1,8 @@
-//! The security token service, on the port of S3: temporary credentials (STS API Reference, "AssumeRole", "AssumeRoleWithWebIdentity", "GetCallerIdentity").
+//! The Security Token Service (STS), which issues temporary credentials on the S3 port (STS API Reference,
+//! "AssumeRole", "AssumeRoleWithWebIdentity", "GetCallerIdentity").
 //!
-//! There are no roles of their own here: whoever assumes one goes on as who they are, for a while, and with what a policy leaves of their rights.
+//! O3 has no IAM roles. A caller that assumes a role keeps its own identity for a limited time, and an optional session
+//! policy restricts its permissions.
 
 mod fetch;
 mod oidc;
@@ -20,18 +22,18 @@ use crate::route::Query;
 use crate::time::iso_8601;
 use crate::xml::{Writer, document_of};
 
-/// What its documents are of.
+/// The XML namespace of STS responses.
 const NAMESPACE: &str = "https://sts.amazonaws.com/doc/2011-06-15/";
 const VERSION: &str = "2011-06-15";
-/// LIMIT: bytes of a request (a token of an identity provider may have 20,000).
+/// LIMIT: maximum size of a request body in bytes. An identity provider's token can be 20,000 bytes long.
 const REQUEST_MAX: usize = 64 << 10;
-/// LIMIT: characters of a session's policy (STS).
+/// LIMIT: maximum length of a session policy, as in STS.
 const POLICY_LENGTH_MAX: usize = 2048;
-/// Seconds that credentials may last (STS), and do where nobody says.
+/// The valid range of a session's duration in seconds, as in STS.
 const DURATION: std::ops::RangeInclusive<u64> = 900..=43_200;
 const DURATION_DEFAULT: u64 = 3600;
 
-/// Whether a request is for this service: a form to the root of the server, which S3 does not know.
+/// Returns whether a request is for STS: a form that is posted to the root path, which is not an S3 operation.
 pub(crate) fn is_asked(head: &Head<'_>) -> bool {
     let kind = head.headers.get(http::header::CONTENT_TYPE).map_or(&b""[..], |value| value.as_bytes());
     let is_form = kind.to_ascii_lowercase().starts_with(b"application/x-www-form-urlencoded");
@@ -42,38 +44,40 @@ fn invalid(message: impl Into<String>) -> S3Error {
     S3Error::new(S3Code::ValidationError, message.into())
 }
 
-/// The parameters of a request.
+/// The form parameters of an STS request.
 struct Form(Query);
 
 impl Form {
     fn read(bytes: &[u8]) -> S3Result<Self> {
-        let text = std::str::from_utf8(bytes).map_err(|_| invalid("the form is not UTF-8"))?;
+        let text = std::str::from_utf8(bytes).map_err(|_| invalid("the request body is not valid UTF-8"))?;
         Ok(Self(Query::parse(text).map_err(|error| invalid(error.message))?))
     }
 
     fn get(&self, name: &str) -> S3Result<Option<&str>> {
         if self.0.names().filter(|known| *known == name.as_bytes()).count() > 1 {
-            return Err(invalid(format!("{name} comes twice")));
+            return Err(invalid(format!("{name} is specified more than once")));
         }
         let value = self.0.text(name).map_err(|error| invalid(error.message))?;
         Ok(value.filter(|value| !value.is_empty()))
     }
 
     fn require(&self, name: &str) -> S3Result<&str> {
-        self.get(name)?.ok_or_else(|| invalid(format!("{name} is needed")))
+        self.get(name)?.ok_or_else(|| invalid(format!("{name} is required")))
     }
 
-    /// Refuses what would be passed over, and may be meant to leave rights out.
+    /// Rejects parameters other than `names`. Ignoring a parameter is unsafe, because it may be meant to restrict
+    /// permissions.
     fn only(&self, names: &[&str]) -> S3Result<()> {
-        let known = |name: &[u8]| names.iter().chain(&["Action", "Version"]).any(|known| known.as_bytes() == name);
-        match self.0.names().find(|name| !known(name)) {
+        let is_allowed =
+            |name: &[u8]| names.iter().chain(&["Action", "Version"]).any(|allowed| allowed.as_bytes() == name);
+        match self.0.names().find(|name| !is_allowed(name)) {
             Some(name) => Err(invalid(format!("{} is not supported", String::from_utf8_lossy(name)))),
             None => Ok(()),
         }
     }
 }
 
-/// What a session is asked to be.
+/// The validated parameters of a request for a session.
 struct Asked {
     role: String,
     terms: Terms,
@@ -86,21 +90,21 @@ impl Asked {
             ["arn", _, "iam", _, _, role] => role.strip_prefix("role/").filter(|role| !role.is_empty()),
             _ => None,
         };
-        let role = role.ok_or_else(|| invalid(format!("{arn} is no ARN of a role, such as arn:aws:iam:::role/any")))?;
+        let role = role.ok_or_else(|| invalid(format!("{arn} is not a role ARN such as arn:aws:iam:::role/any")))?;
         let name = form.require("RoleSessionName")?;
         let fits = |b: u8| b.is_ascii_alphanumeric() || b"_+=,.@-".contains(&b);
         if !(2..=64).contains(&name.len()) || !name.bytes().all(fits) {
-            return Err(invalid("RoleSessionName has 2 to 64 letters, digits and _+=,.@-"));
+            return Err(invalid("RoleSessionName must consist of 2 to 64 letters, digits or any of _+=,.@-"));
         }
         let seconds = match form.get("DurationSeconds")? {
             None => DURATION_DEFAULT,
             Some(text) => text.parse().ok().filter(|seconds| DURATION.contains(seconds)).ok_or_else(|| {
-                invalid(format!("DurationSeconds is a number from {} to {}", DURATION.start(), DURATION.end()))
+                invalid(format!("DurationSeconds must be a number from {} to {}", DURATION.start(), DURATION.end()))
             })?,
         };
         let policy = form.get("Policy")?.unwrap_or_default();
         if policy.len() > POLICY_LENGTH_MAX {
-            return Err(invalid(format!("Policy has at most {POLICY_LENGTH_MAX} characters")));
+            return Err(invalid(format!("Policy exceeds the maximum of {POLICY_LENGTH_MAX} characters")));
         }
         if !policy.is_empty() {
             Policy::of_identity(policy)
@@ -112,7 +116,7 @@ impl Asked {
     }
 }
 
-/// What STS calls a user, or a session of theirs.
+/// Returns the ARN of a user, or of the user's session.
 fn arn(identity: &Verified) -> String {
     let account = identity.account();
     match identity.session() {
@@ -147,13 +151,13 @@ fn answer(root: &'static str, result: &'static str, id: &str, fill: impl FnOnce(
     }))
 }
 
-/// One line in the audit trail: whose the access key is by which later ones are signed.
+/// Writes an audit record that links a temporary access key to its user, so that later requests can be traced.
 fn record(who: &str, op: &'static str, credentials: &Credentials, request_id: &str) {
     let resource = &credentials.access_key;
     audit(&Record { role: "s3g", who, op, resource, outcome: Outcome::Success, request_id });
 }
 
-/// An error as this service tells it.
+/// Returns the error document in the format of STS.
 pub(crate) fn refusal(error: &S3Error, id: &str) -> bytes::Bytes {
     let code = match error.code {
         S3Code::InvalidAccessKeyId | S3Code::InvalidToken => "InvalidClientTokenId",
@@ -172,10 +176,10 @@ pub(crate) fn refusal(error: &S3Error, id: &str) -> bytes::Bytes {
     })
 }
 
-/// Serves a request. `who` learns who asks.
+/// Serves an STS request, and sets `identity` once the caller is authenticated.
 ///
 /// # Errors
-/// What the client is told, by [`refusal`].
+/// The error to return to the client, which the caller formats with [`error_document`].
 pub(crate) async fn serve<B: Backend>(
     gateway: &Gateway<B>,
     head: Head<'_>,
@@ -190,7 +194,7 @@ pub(crate) async fn serve<B: Backend>(
     let body = Body::arriving(arriving, claims, patience, gateway.md5.clone()).collect(REQUEST_MAX).await?;
     let form = Form::read(&body)?;
     if form.require("Version")? != VERSION {
-        return Err(invalid(format!("Version is {VERSION}")));
+        return Err(invalid(format!("Version must be {VERSION}")));
     }
     let now_ms = gateway.env.clock.now_ms();
     let action = form.require("Action")?;
@@ -212,7 +216,7 @@ pub(crate) async fn serve<B: Backend>(
             out.text("Account", account);
         }));
     }
-    // An external id is for trust policies of roles to ask for.
+    // `ExternalId` is accepted and ignored. Only a role's trust policy would check it, and O3 has no roles.
     form.only(&["RoleArn", "RoleSessionName", "DurationSeconds", "Policy", "ExternalId"])?;
     let asked = Asked::read(&form, now_ms)?;
     let credentials = gateway.gate.begin_session(&caller, asked.terms.clone(), &*gateway.env.rng).await?;
@@ -223,11 +227,11 @@ pub(crate) async fn serve<B: Backend>(
     }))
 }
 
-/// Gives credentials to somebody for whom the identity provider vouches, and to whom an admin gave something.
+/// Issues credentials to a user that the identity provider authenticated and that an admin has given permissions.
 async fn federate<B>(gateway: &Gateway<B>, form: &Form, id: &str, now_ms: u64) -> S3Result<Response> {
     form.only(&["RoleArn", "RoleSessionName", "DurationSeconds", "Policy", "ProviderId", "WebIdentityToken"])?;
     let Some(provider) = &gateway.provider else {
-        return Err(S3Error::new(S3Code::AccessDenied, "no identity provider is set up (s3.oidc)"));
+        return Err(S3Error::new(S3Code::AccessDenied, "no identity provider is configured (s3.oidc)"));
     };
     let asked = Asked::read(form, now_ms)?;
     let person = provider.verify(form.require("WebIdentityToken")?).await?;

@@ -1,4 +1,5 @@
-//! Who somebody is by the word of an identity provider that an admin chose (OpenID Connect Core 1.0 §3.1.3.7; its tokens are RFC 7519, signed by RFC 7515 and 7518 with keys of RFC 7517).
+//! Verifies ID tokens from the configured identity provider (OpenID Connect Core 1.0 §3.1.3.7). The tokens are JWTs
+//! (RFC 7519), with signatures as in RFC 7515 and RFC 7518, and keys as in RFC 7517.
 //!
 //! The `jsonwebtoken` crate verifies signatures. This module checks the claims itself, because the crate's validation
 //! reads the system clock instead of the injected one.
@@ -18,19 +19,19 @@ use super::fetch::fetch;
 use crate::config::Oidc;
 use crate::error::{S3Code, S3Error, S3Result};
 
-/// How long keys are taken as known: one that the provider took back is trusted for so long.
+/// How long the provider's keys are cached. A revoked key stays trusted for up to this long.
 const LIFE: Duration = Duration::from_secs(300);
-/// How soon they are asked for again, for a token of an unknown key.
+/// Minimum time before a token with an unknown key ID causes the keys to be fetched again.
 const PAUSE: Duration = Duration::from_secs(10);
-/// How far the provider's clock may be from ours, seconds.
+/// The tolerated difference between the provider's clock and the gateway's, in seconds.
 const SKEW: f64 = 60.0;
-/// LIMIT: characters of a user's name, and of all names of groups together: they travel in session tokens.
+/// LIMIT: maximum length of a user name, and of all group names together, because session tokens contain them.
 const USER_MAX: usize = 200;
 const GROUPS_MAX: usize = 2048;
-/// Before names, so that no provider makes somebody a user of the cluster, or a member of its groups.
+/// The prefix of user and group names, which prevents a provider from impersonating the cluster's own users and groups.
 const PREFIX: &str = "oidc:";
 
-/// A key as RFC 7517 has it; those of other kinds are passed over.
+/// A JSON Web Key (RFC 7517). Keys of other types are ignored.
 #[derive(Clone, Deserialize)]
 #[serde(tag = "kty")]
 enum Key {
@@ -53,12 +54,12 @@ struct Header {
     kid: Option<String>,
 }
 
-/// Somebody for whom the provider vouches.
+/// A user that the identity provider has authenticated.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Person {
     pub user: String,
     pub groups: Vec<String>,
-    /// As the provider calls them.
+    /// The provider's ID for the user, from the `sub` claim.
     pub subject: String,
 }
 
@@ -67,12 +68,12 @@ struct Known {
     fetched: Duration,
 }
 
-/// A provider.
+/// An OpenID Connect provider, with a cache of its public keys.
 pub(crate) struct Provider {
     config: Oidc,
     env: Env,
     known: Mutex<Option<Known>>,
-    /// One asks, the others wait for it.
+    /// Held while the keys are fetched, so that concurrent requests wait for one fetch.
     asking: AsyncMutex<()>,
 }
 
@@ -81,7 +82,7 @@ fn invalid(why: impl Into<String>) -> S3Error {
 }
 
 fn malformed() -> S3Error {
-    invalid("the token is not in the form of a JSON Web Token")
+    invalid("the token is not a valid JSON Web Token")
 }
 
 fn decode(text: &str) -> S3Result<Vec<u8>> {
@@ -96,7 +97,8 @@ impl Key {
         }
     }
 
-    /// Whether it made the signature. The algorithm is that of the key: what the token says must agree.
+    /// Returns whether this key made the signature. The key's type determines the algorithm, and the token's
+    /// `algorithm` must match it.
     fn verifies(&self, algorithm: &str, message: &[u8], signature_base64: &str) -> bool {
         let (key, algorithm) = match (self, algorithm) {
             (Self::Rsa { n, e, .. }, "RS256") => (DecodingKey::from_rsa_components(n, e), Algorithm::RS256),
@@ -111,8 +113,8 @@ impl Key {
 }
 
 fn read_keys(document: &[u8]) -> Result<Vec<Key>, String> {
-    let set: KeySet = serde_json::from_slice(document).map_err(|error| format!("it has no keys: {error}"))?;
-    // Keys for other uses may lack what these need.
+    let set: KeySet = serde_json::from_slice(document).map_err(|error| format!("invalid JWKS document: {error}"))?;
+    // Skip keys that do not parse, because keys for other purposes may lack the required fields.
     Ok(set.keys.into_iter().filter_map(|key| serde_json::from_value(key).ok()).collect())
 }
 
@@ -124,37 +126,38 @@ fn texts(value: Option<&Value>) -> Vec<&str> {
     }
 }
 
-/// What a token says, whose signature holds.
+/// Validates the claims of a token whose signature is verified, and returns the user's identity.
 fn judge(claims: &Map<String, Value>, config: &Oidc, now_ms: u64) -> S3Result<Person> {
     let now = now_ms as f64 / 1000.0;
     let time = |name: &str| claims.get(name).and_then(Value::as_f64);
     if claims.get("iss").and_then(Value::as_str) != Some(&config.issuer) {
-        return Err(invalid("the token is of another issuer"));
+        return Err(invalid("the token's issuer does not match the configured issuer"));
     }
     if !texts(claims.get("aud")).contains(&&*config.client_id) {
-        return Err(invalid("the token is for another audience"));
+        return Err(invalid("the token's audience does not include the configured client ID"));
     }
-    let expires = time("exp").ok_or_else(|| invalid("the token says no time at which it ends"))?;
+    let expires = time("exp").ok_or_else(|| invalid("the token has no valid `exp` claim"))?;
     if now >= expires + SKEW {
         return Err(S3Error::new(S3Code::ExpiredTokenException, "the token has expired"));
     }
     if time("nbf").is_some_and(|begins| now + SKEW < begins) {
         return Err(invalid("the token is not valid yet"));
     }
-    // As the OM takes names.
+    // Apply the OM's rules for user names.
     let is_name = |name: &str| {
         !name.is_empty() && name.bytes().all(|b| b.is_ascii_graphic() && !matches!(b, b'/' | b',' | b'=' | b'$'))
     };
     let claim = claims.get(&config.user_claim).and_then(Value::as_str);
     let user = claim.filter(|name| is_name(name) && name.len() <= USER_MAX);
-    let user = user.ok_or_else(|| invalid(format!("the claim `{}` is no user's name", config.user_claim)))?;
+    let user =
+        user.ok_or_else(|| invalid(format!("the claim `{}` is missing or not a valid user name", config.user_claim)))?;
     let groups: Vec<String> = texts(claims.get(&config.groups_claim))
         .into_iter()
         .filter(|name| is_name(name))
         .map(|name| [PREFIX, name].concat())
         .collect();
     if groups.iter().map(String::len).sum::<usize>() > GROUPS_MAX {
-        return Err(invalid("the token names too many groups"));
+        return Err(invalid("the token's group names exceed the maximum total length"));
     }
     let subject = claims.get("sub").and_then(Value::as_str).unwrap_or(user).to_owned();
     Ok(Person { user: [PREFIX, user].concat(), groups, subject })
@@ -165,23 +168,24 @@ impl Provider {
         Self { config, env, known: Mutex::default(), asking: AsyncMutex::default() }
     }
 
-    /// As its tokens name it.
+    /// Returns the issuer that tokens must name.
     pub fn issuer(&self) -> &str {
         &self.config.issuer
     }
 
-    /// For whom they must be.
+    /// Returns the audience that tokens must name.
     pub fn audience(&self) -> &str {
         &self.config.client_id
     }
 
-    /// The keys that may have signed a token: those of its id, or all where it names none. They are asked for anew where that id is not known.
+    /// Returns the keys that may have signed a token: the keys with the given ID, or all keys if the token has no key
+    /// ID. Fetches the keys again if the cache has expired or lacks the ID.
     async fn keys(&self, id: Option<&str>) -> S3Result<Vec<Key>> {
         let find = |patience: Duration| {
             let known = self.known.lock();
-            let known = known.as_ref()?;
-            let age = self.env.clock.boot().saturating_sub(known.fetched);
-            let found: Vec<Key> = known.keys.iter().filter(|key| id.is_none() || key.id() == id).cloned().collect();
+            let cached = known.as_ref()?;
+            let age = self.env.clock.boot().saturating_sub(cached.fetched);
+            let found: Vec<Key> = cached.keys.iter().filter(|key| id.is_none() || key.id() == id).cloned().collect();
             (age < if found.is_empty() { patience } else { LIFE }).then_some(found)
         };
         if let Some(found) = find(PAUSE) {
@@ -194,29 +198,31 @@ impl Provider {
         let fetched = self.env.clock.boot();
         let document = fetch(&self.config.keys, &self.env).await;
         let keys = document.and_then(|document| read_keys(&document)).map_err(|error| {
-            tracing::warn!(from = self.config.keys, error, "the keys of the identity provider cannot be had");
-            S3Error::new(S3Code::IDPCommunicationError, "the identity provider's keys cannot be had")
+            tracing::warn!(location = self.config.keys, error, "failed to fetch the identity provider's keys");
+            S3Error::new(S3Code::IDPCommunicationError, "failed to fetch the identity provider's keys")
         })?;
         *self.known.lock() = Some(Known { keys, fetched });
         Ok(find(PAUSE).unwrap_or_default())
     }
 
-    /// Who a token speaks of.
+    /// Verifies a token and returns the identity that it asserts.
     ///
     /// # Errors
-    /// `InvalidIdentityToken`, `ExpiredTokenException`, `IDPCommunicationError`.
+    /// `InvalidIdentityToken` or `ExpiredTokenException` if the token is rejected, and `IDPCommunicationError` if the
+    /// provider's keys cannot be fetched.
     pub(super) async fn verify(&self, token: &str) -> S3Result<Person> {
         let (message, signature) = token.rsplit_once('.').ok_or_else(malformed)?;
         let (header, claims) = message.split_once('.').ok_or_else(malformed)?;
-        let header: Header =
-            serde_json::from_slice(&decode(header)?).map_err(|_| invalid("the token's header is none"))?;
+        let header: Header = serde_json::from_slice(&decode(header)?)
+            .map_err(|error| invalid(format!("the token's header is invalid: {error}")))?;
         // Reject a malformed signature before it can cause a request to the provider.
         decode(signature)?;
         let keys = self.keys(header.kid.as_deref()).await?;
         if !keys.iter().any(|key| key.verifies(&header.alg, message.as_bytes(), signature)) {
             return Err(invalid("the token is not signed by the identity provider with RS256 or ES256"));
         }
-        let claims = serde_json::from_slice(&decode(claims)?).map_err(|_| invalid("the token has no claims"))?;
+        let claims = serde_json::from_slice(&decode(claims)?)
+            .map_err(|error| invalid(format!("the token's claims are invalid: {error}")))?;
         judge(&claims, &self.config, self.env.clock.now_ms())
     }
 }
@@ -319,16 +325,16 @@ mod tests {
             assert_eq!(refused(token.clone()).await, S3Code::InvalidIdentityToken, "{token}");
         }
 
-        // The provider has a new key: it is asked for, but not for every token that names an unknown one.
+        // The provider rotates its key. The keys are fetched again, but not for every token with an unknown key ID.
         publish(json!({"keys": [other.key("2")]})).unwrap().unwrap();
         let renewed = other.sign(&json!({"alg": "ES256", "kid": "2"}), &claims());
         assert_eq!(refused(renewed.clone()).await, S3Code::InvalidIdentityToken);
         clock.advance(PAUSE.as_millis() as u64);
         provider.verify(&renewed).await.unwrap();
-        assert_eq!(refused(good).await, S3Code::InvalidIdentityToken, "the old key is gone");
+        assert_eq!(refused(good).await, S3Code::InvalidIdentityToken, "the old key should no longer be trusted");
     }
 
-    /// Made by OpenSSL.
+    /// The test vector was generated with OpenSSL.
     #[test]
     fn signatures_of_rsa() {
         let modulus = "3nlIeSY3h4Uq-LmLaj_kqfFdr0wXubi8LATWkWihfFZjs9pL4S9-Z_UAG8S3rc7_QE85h67I9jZgcGVra57tGAhK2TtS4bf6AzNZ\

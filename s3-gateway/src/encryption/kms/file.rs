@@ -1,6 +1,8 @@
-//! Master keys in a file: one a line, `NAME VERSION KEY`, the key 32 bytes in base64 (`openssl rand -base64 32`); `#` begins a comment.
+//! A KMS backed by a file of master keys. Each line has the form `NAME VERSION KEY`, in which the key is 32 bytes in
+//! base64 (`openssl rand -base64 32`). `#` starts a comment.
 //!
-//! New objects use the highest version of a name. To change a key is to add a version; one that is removed takes its objects with it.
+//! New objects use the highest version of a key, so a key is rotated by adding a version. Removing a version makes the
+//! objects that use it unreadable.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -20,14 +22,14 @@ use tokio::task::spawn_blocking;
 use super::{Kms, KmsError};
 use crate::encryption::wrap::{self, DataKey};
 
-/// How long the file is believed to be as it was.
+/// How long the file's contents are cached.
 const LIFE: Duration = Duration::from_secs(10);
-/// LIMIT: bytes of the file: some 10,000 keys.
+/// LIMIT: maximum size of the file in bytes, which is enough for about 10,000 keys.
 const FILE_MAX: u64 = 1 << 20;
 
 type MasterKeys = BTreeMap<(String, u32), [u8; 32]>;
 
-/// See the module.
+/// A [`Kms`] that reads its master keys from a local file.
 pub struct KeyFile {
     path: PathBuf,
     clock: Arc<dyn Clock>,
@@ -36,7 +38,7 @@ pub struct KeyFile {
 }
 
 impl KeyFile {
-    /// The file is read when a key is needed, and again later.
+    /// Creates the KMS. The file is read on first use, and again whenever the cached contents have expired.
     pub fn new(path: PathBuf, env: &Env) -> Self {
         Self { path, clock: env.clock.clone(), rng: env.rng.clone(), read: Mutex::default() }
     }
@@ -53,7 +55,7 @@ impl KeyFile {
         let text =
             spawn_blocking(move || read_private(&path, FILE_MAX)).await.map_err(|error| failed(error.to_string()))?;
         let keys = parse(&text.map_err(|error| failed(error.to_string()))?).map_err(|line| {
-            failed(format!("the key file `{}`: line {line} is not `NAME VERSION KEY`", self.path.display()))
+            failed(format!("key file `{}`: line {line} is not a valid, unique `NAME VERSION KEY`", self.path.display()))
         })?;
         let keys = Arc::new(keys);
         *self.read.lock() = Some((now + LIFE, keys.clone()));
@@ -61,7 +63,7 @@ impl KeyFile {
     }
 }
 
-/// Reads the lines; the number of the first that is not valid.
+/// Parses the file. On failure, returns the number of the first invalid line.
 fn parse(text: &str) -> Result<MasterKeys, usize> {
     let mut keys = MasterKeys::new();
     for (at, line) in text.lines().enumerate() {
@@ -77,7 +79,7 @@ fn parse(text: &str) -> Result<MasterKeys, usize> {
     Ok(keys)
 }
 
-/// What is kept begins with the master key's version.
+/// A wrapped key starts with the version of its master key.
 impl Kms for KeyFile {
     fn new_key<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(DataKey, Bytes), KmsError>> {
         async move {
@@ -134,9 +136,9 @@ mod tests {
         let clock = Arc::new(ManualClock::at(0));
         let kms = KeyFile::new(path.clone(), &Env { clock: clock.clone(), ..Env::system() });
         let line = |version: u8| format!("k {version} {}\n", BASE64.encode([version; 32]));
-        assert!(matches!(kms.new_key("k").await, Err(KmsError::Failed(_))), "there is no file");
+        assert!(matches!(kms.new_key("k").await, Err(KmsError::Failed(_))), "the file does not exist");
         write(line(1), 0o644);
-        assert!(matches!(kms.new_key("k").await, Err(KmsError::Failed(_))), "others can read it");
+        assert!(matches!(kms.new_key("k").await, Err(KmsError::Failed(_))), "the file is readable by other users");
         write(line(1), 0o600);
         let (first, kept) = kms.new_key("k").await.unwrap();
         write(line(1) + &line(2), 0o600);

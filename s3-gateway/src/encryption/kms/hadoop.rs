@@ -1,7 +1,9 @@
-//! A KMS that speaks Hadoop's protocol: Hadoop's own, or Ranger's (Hadoop Key Management Server documentation, "KMS HTTP REST API").
+//! A client for Hadoop's KMS protocol, which Hadoop KMS and Ranger KMS implement (Hadoop Key Management Server
+//! documentation, "KMS HTTP REST API").
 //!
-//! Each key costs a request to make and one to open, so both are kept for a while: within it, objects share a data key, and each has a salt of its own. A key that is
-//! taken back in the KMS is of use for that long.
+//! Generating and unwrapping a data key each cost a request, so both results are cached. While a data key is cached,
+//! new objects share it, each with its own salt. A key that is revoked in the KMS keeps working until its cache entry
+//! expires.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -25,21 +27,21 @@ use super::{Kms, KmsError};
 use crate::encryption::wrap::DataKey;
 use crate::route::percent_encode;
 
-/// How long a data key is kept.
+/// How long a data key is cached.
 const LIFE: Duration = Duration::from_secs(300);
-/// How long the KMS may take.
+/// The timeout for a request to the KMS.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// LIMIT: data keys kept, of those made and of those opened.
+/// LIMIT: maximum number of entries in each of the caches of generated and unwrapped data keys.
 const KEYS_MAX: usize = 65_536;
-/// LIMIT: bytes of an answer.
+/// LIMIT: maximum size of a response in bytes.
 const ANSWER_MAX: usize = 64 << 10;
-/// With or without padding: both are in use.
+/// URL-safe base64 that decodes with or without padding, because servers use both forms.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &URL_SAFE,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// What is kept of a data key.
+/// A wrapped data key, as stored in an object's metadata.
 #[derive(Serialize, Deserialize)]
 struct Kept {
     version: String,
@@ -67,32 +69,32 @@ struct Decrypt<'a> {
     material: &'a str,
 }
 
-/// See the module.
+/// A [`Kms`] that calls a Hadoop-compatible key management server.
 pub struct HadoopKms {
     authority: String,
-    /// Of the service: `/kms`.
+    /// The service's base path, such as `/kms`.
     path: String,
-    /// Who asks: `user.name=ozone`.
+    /// The query string that identifies the caller, such as `user.name=ozone`.
     query: String,
     clock: Arc<dyn Clock>,
     made: Mutex<HashMap<String, (Duration, (DataKey, Bytes))>>,
     opened: Mutex<HashMap<Bytes, (Duration, DataKey)>>,
 }
 
-/// What is kept under `key` and not too old.
+/// Returns the cached value for `key`, unless it has expired.
 fn recall<K: Hash + Eq, V: Clone>(kept: &Mutex<HashMap<K, (Duration, V)>>, key: &K, now: Duration) -> Option<V> {
     kept.lock().get(key).filter(|(until, _)| now < *until).map(|(_, value)| value.clone())
 }
 
 fn keep<K: Hash + Eq, V>(kept: &Mutex<HashMap<K, (Duration, V)>>, key: K, value: V, now: Duration) {
-    let mut kept = kept.lock();
-    if kept.len() >= KEYS_MAX {
-        kept.retain(|_, (until, _)| now < *until);
-        if kept.len() >= KEYS_MAX {
-            kept.clear();
+    let mut entries = kept.lock();
+    if entries.len() >= KEYS_MAX {
+        entries.retain(|_, (until, _)| now < *until);
+        if entries.len() >= KEYS_MAX {
+            entries.clear();
         }
     }
-    kept.insert(key, (now + LIFE, value));
+    entries.insert(key, (now + LIFE, value));
 }
 
 fn encoded(name: &str) -> String {
@@ -102,7 +104,8 @@ fn encoded(name: &str) -> String {
 }
 
 impl HadoopKms {
-    /// One at `http://HOST:PORT/kms`, with or without `?user.name=NAME`; `None` where that is none.
+    /// Creates a client for `http://HOST:PORT/kms`, optionally followed by `?user.name=NAME`. Returns `None` if `url`
+    /// is not an `http` URL.
     pub fn new(url: &str, env: &Env) -> Option<Self> {
         let uri: Uri = url.parse().ok()?;
         let authority = uri.authority().filter(|_| uri.scheme_str() == Some("http"))?;
@@ -116,7 +119,8 @@ impl HadoopKms {
         })
     }
 
-    /// Asks for `rest` of the service, about the key `name`.
+    /// Sends a request for `endpoint`, which is relative to the API's root. `name` is the key's name, for error
+    /// messages.
     async fn ask(&self, name: &str, method: Method, rest: &str, body: Bytes) -> Result<Bytes, KmsError> {
         let failed = |error: String| KmsError::Failed(format!("KMS at {}: {error}", self.authority));
         let request = Request::builder()
@@ -140,7 +144,7 @@ impl HadoopKms {
 
     fn read<'a, T: Deserialize<'a>>(&self, answer: &'a [u8]) -> Result<T, KmsError> {
         serde_json::from_slice(answer).map_err(|error| {
-            KmsError::Failed(format!("KMS at {}: its answer is not as documented: {error}", self.authority))
+            KmsError::Failed(format!("KMS at {}: invalid JSON in a response or wrapped key: {error}", self.authority))
         })
     }
 }
@@ -157,8 +161,8 @@ impl Kms for HadoopKms {
             let generated = self.read::<Vec<Generated>>(&answer)?.pop();
             let Generated { version_name: version, iv, encrypted_key_version: Material { material } } =
                 generated.ok_or_else(|| KmsError::NoKey(name.to_owned()))?;
-            let kept = serde_json::to_vec(&Kept { version, iv, material }).expect("texts have a form in JSON");
-            let wrapped = Bytes::from(kept);
+            let json = serde_json::to_vec(&Kept { version, iv, material }).expect("strings always serialize to JSON");
+            let wrapped = Bytes::from(json);
             let data_key = self.open(name, &wrapped).await?;
             keep(&self.made, name.to_owned(), (data_key.clone(), wrapped.clone()), now);
             Ok((data_key, wrapped))
@@ -176,11 +180,13 @@ impl Kms for HadoopKms {
             let Kept { version, iv, material } = self.read(wrapped)?;
             let body = serde_json::to_vec(&Decrypt { name, iv: &iv, material: &material });
             let rest = format!("keyversion/{}/_eek?eek_op=decrypt", encoded(&version));
-            let answer = self.ask(name, Method::POST, &rest, body.expect("texts have a form in JSON").into()).await?;
-            let Material { material } = self.read(&answer)?;
+            let response =
+                self.ask(name, Method::POST, &rest, body.expect("strings always serialize to JSON").into()).await?;
+            let Material { material } = self.read(&response)?;
             let key = BASE64.decode(material.trim()).ok().filter(|key| key.len() >= 16);
-            let key =
-                key.ok_or_else(|| KmsError::Failed("the KMS gives a data key of less than 128 bits".to_owned()))?;
+            let key = key.ok_or_else(|| {
+                KmsError::Failed("the KMS returned a data key that is invalid or under 128 bits".to_owned())
+            })?;
             let data_key = DataKey::new(key);
             keep(&self.opened, id, data_key.clone(), now);
             Ok(data_key)
@@ -202,7 +208,8 @@ mod tests {
     use ozone_common::env::ManualClock;
     use tokio::net::TcpListener;
 
-    /// Answers as Hadoop's documentation has it; a data key is `material` backwards. Requests are kept.
+    /// Starts a fake KMS that follows Hadoop's documentation, and returns its URL and a log of its requests. Decryption
+    /// returns `material` unchanged.
     async fn fake() -> (String, Arc<Mutex<Vec<String>>>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/kms?user.name=gateway", listener.local_addr().unwrap());
@@ -229,8 +236,8 @@ mod tests {
                         (200, format!(r#"{{"versionName":"EK","material":{}}}"#, body["material"]))
                     };
                     seen.lock().push(line);
-                    let answer = http::Response::builder().status(status).body(Full::new(Bytes::from(answer)));
-                    Ok::<_, Infallible>(answer.unwrap())
+                    let response = http::Response::builder().status(status).body(Full::new(Bytes::from(answer)));
+                    Ok::<_, Infallible>(response.unwrap())
                 });
                 http1::Builder::new().serve_connection(TokioIo::new(stream), service).await.ok();
             }
@@ -252,7 +259,7 @@ mod tests {
             "POST /kms/v1/keyversion/k%400/_eek?eek_op=decrypt&user.name=gateway",
         ];
         assert_eq!(*asked.lock(), expected);
-        // Another gateway, or the same one later.
+        // Another gateway, which has an empty cache, unwraps the same key.
         assert_eq!(HadoopKms::new(&url, &env).unwrap().open("a/b", &wrapped).await.unwrap(), data_key);
         clock.advance(LIFE.as_millis() as u64);
         assert_ne!(kms.new_key("a/b").await.unwrap().0, data_key);

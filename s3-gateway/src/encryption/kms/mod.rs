@@ -1,4 +1,4 @@
-//! Where the keys of SSE-KMS are: a file, or a KMS that speaks Hadoop's protocol.
+//! Sources of master keys for SSE-KMS: a key file, or a Hadoop-compatible key management server (KMS).
 
 mod file;
 mod hadoop;
@@ -12,32 +12,32 @@ use ozone_common::env::Env;
 
 use super::wrap::DataKey;
 
-/// Why a KMS gives no key.
+/// The reason why a KMS did not return a key.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KmsError {
-    /// It knows no key of that name, or not the version that is asked for.
-    #[error("the KMS has no key `{0}`")]
+    /// The KMS does not have the requested key or key version.
+    #[error("KMS key `{0}` not found")]
     NoKey(String),
-    /// It refuses.
-    #[error("the KMS refuses the key `{0}`")]
+    /// The KMS denied access to the key.
+    #[error("access to KMS key `{0}` denied")]
     Denied(String),
-    /// It does not answer, or not as it should. For the log.
+    /// The KMS is unreachable or returned an invalid response. The message is for the log, not for clients.
     #[error("{0}")]
     Failed(String),
 }
 
-/// A keeper of master keys, which never leave it.
+/// A store of master keys that wraps and unwraps data keys without revealing the master keys.
 pub(crate) trait Kms: Send + Sync + 'static {
-    /// A data key under the newest version of a master key, and the same as it is kept.
+    /// Returns a data key and its wrapped form, using the latest version of the master key `name`.
     fn new_key<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(DataKey, Bytes), KmsError>>;
-    /// A data key out of what is kept of it.
+    /// Unwraps a data key with the master key `name`.
     fn open<'a>(&'a self, name: &'a str, wrapped: &'a [u8]) -> BoxFuture<'a, Result<DataKey, KmsError>>;
 }
 
-/// The KMS that the setting `s3.kms` names; none where it is empty.
+/// Returns the KMS that the `s3.kms` setting specifies, or `None` if the setting is empty.
 ///
 /// # Errors
-/// `InvalidArgument` where it is neither a path nor a URL.
+/// `InvalidArgument` if the setting is neither a `file:` path nor an HTTP URL.
 pub(crate) fn find(setting: &str, env: &Env) -> Result<Option<Arc<dyn Kms>>, Error> {
     if setting.is_empty() {
         return Ok(None);
@@ -48,7 +48,7 @@ pub(crate) fn find(setting: &str, env: &Env) -> Result<Option<Arc<dyn Kms>>, Err
     match hadoop::HadoopKms::new(setting, env) {
         Some(kms) => Ok(Some(Arc::new(kms))),
         None => Err(Error::invalid(format!(
-            "s3.kms: `file:/PATH` of a key file or `http://HOST:PORT/kms` of a Hadoop KMS is needed, not `{setting}`"
+            "s3.kms: must be `file:/PATH` for a key file or `http://HOST:PORT/kms` for a Hadoop KMS, not `{setting}`"
         ))),
     }
 }
