@@ -1,7 +1,8 @@
-//! What requests cost a datanode process: CPU of the process and of each of its threads, and rates.
+//! Measures the throughput and CPU cost of datanode requests, for the whole process and per thread.
 //!
-//! `cargo bench -p ozone-datanode` prints one table. The datanode is a process of its own on a fresh folder (`OZONE_BENCH_DIR`, or the
-//! system's temporary one), durable settings on; this process is its only client. Both ends compute CRC32C, as the data path does.
+//! `cargo bench -p ozone-datanode` prints one table. The datanode runs as a separate process with durable settings, in
+//! a new directory under `OZONE_BENCH_DIR` or the system's temporary directory. This process is its only client. Both
+//! sides compute CRC32C, as they do in production.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -38,14 +39,14 @@ fn secret() -> ClusterSecret {
 }
 
 fn main() {
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
+    let runtime = tokio::runtime::Runtime::new().expect("failed to start the runtime");
     match std::env::var("OZONE_BENCH_SERVE") {
         Ok(folder) => runtime.block_on(serve(Path::new(&folder))),
         Err(_) => runtime.block_on(load()),
     }
 }
 
-/// The datanode's process: tells who it is and where, and ends with its input.
+/// Runs the datanode process. Prints its ID and data port, and stops when its standard input is closed.
 async fn serve(folder: &Path) {
     let config = Config {
         data_bind: "127.0.0.1:0".into(),
@@ -55,13 +56,15 @@ async fn serve(folder: &Path) {
         ..Config::default()
     };
     let shutdown = CancellationToken::new();
-    let handle = ozone_datanode::start(config, secret(), Env::system(), shutdown.clone()).await.expect("it starts");
+    let handle = ozone_datanode::start(config, secret(), Env::system(), shutdown.clone())
+        .await
+        .expect("failed to start the datanode");
     println!("{} {}", handle.id(), handle.data_address().port());
-    std::io::stdout().flush().expect("the parent listens");
+    std::io::stdout().flush().expect("failed to flush stdout");
     let ended = tokio::task::spawn_blocking(|| std::io::stdin().read_line(&mut String::new()));
-    ended.await.expect("it waits").expect("the input ends");
+    ended.await.expect("the stdin task panicked").expect("failed to read stdin");
     shutdown.cancel();
-    handle.join().await.expect("it closes");
+    handle.join().await.expect("failed to stop the datanode");
 }
 
 struct Node {
@@ -71,25 +74,29 @@ struct Node {
 }
 
 fn start(folder: &Path) -> Node {
-    let mut process = Command::new(std::env::current_exe().expect("a program knows itself"))
+    let mut process = Command::new(std::env::current_exe().expect("failed to find this executable"))
         .env("OZONE_BENCH_SERVE", folder)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
-        .expect("it starts");
+        .expect("failed to spawn the datanode process");
     let mut line = String::new();
-    BufReader::new(process.stdout.take().expect("it is piped")).read_line(&mut line).expect("it tells where it is");
-    let (id, port) = line.trim().split_once(' ').expect("an id and a port");
-    let datanode: DatanodeId = id.parse().expect("an id");
-    let target = Target { datanode, host: "127.0.0.1".into(), port: port.parse().expect("a port") };
+    BufReader::new(process.stdout.take().expect("stdout should be piped"))
+        .read_line(&mut line)
+        .expect("failed to read the datanode's address");
+    let (id, port) = line.trim().split_once(' ').expect("expected an ID and a port");
+    let datanode: DatanodeId = id.parse().expect("invalid datanode ID");
+    let target = Target { datanode, host: "127.0.0.1".into(), port: port.parse().expect("invalid port") };
     let client = DataClient::new(Some(secret().cluster), ClientId::from_bytes([3; 16]), DataOptions::default());
     Node { process, client, target }
 }
 
-/// CPU ticks (10 ms) of each kind of thread of a process.
+/// Returns the CPU ticks (10 ms each) that a process has used, grouped by thread name.
 fn threads(process: u32) -> BTreeMap<String, u64> {
     let mut ticks = BTreeMap::new();
-    for task in std::fs::read_dir(format!("/proc/{process}/task")).expect("it runs").flatten() {
+    for task in
+        std::fs::read_dir(format!("/proc/{process}/task")).expect("the datanode process should be running").flatten()
+    {
         let Ok(stat) = std::fs::read_to_string(task.path().join("stat")) else { continue };
         let (Some(open), Some(close)) = (stat.find('('), stat.rfind(')')) else { continue };
         let name = stat[open + 1..close].trim_end_matches(|c: char| c.is_ascii_digit() || c == '-').to_owned();
@@ -100,7 +107,7 @@ fn threads(process: u32) -> BTreeMap<String, u64> {
     ticks
 }
 
-/// Runs `work` and prints what it cost per unit: `count` calls, or bytes as GiB.
+/// Runs `work` and prints its CPU cost and rate per unit. `count` is the number of units: calls or GiB.
 async fn measure(node: &Node, what: &str, count: f64, unit: &str, work: impl Future<Output = ()>) {
     let before = threads(node.process.id());
     let wall = Instant::now();
@@ -156,7 +163,10 @@ impl Node {
             ..PutSmall::default()
         };
         let request = request(request::Op::PutSmall(put));
-        self.client.call(&self.target, Lane::Small, &request, payload.clone(), deadline()).await.expect("it is stored");
+        self.client
+            .call(&self.target, Lane::Small, &request, payload.clone(), deadline())
+            .await
+            .expect("PutSmall failed");
     }
 
     async fn read(&self, block: BlockId, block_length: usize, token: Option<Token>) {
@@ -170,13 +180,14 @@ impl Node {
             ..ReadBlock::default()
         };
         let lane = if block_length > SMALL { Lane::Bulk } else { Lane::Small };
-        let connection = self.client.connection(&self.target, lane, deadline()).await.expect("it listens");
+        let connection = self.client.connection(&self.target, lane, deadline()).await.expect("failed to connect");
         let room = block_length + (64 << 10);
         let request = request(request::Op::ReadBlock(read));
-        let mut stream = connection.stream(&request, Bytes::new(), room, deadline()).await.expect("there is credit");
+        let mut stream =
+            connection.stream(&request, Bytes::new(), room, deadline()).await.expect("failed to start the read");
         let mut found = 0;
-        while let Some((response, payload)) = stream.next().await.expect("it is read") {
-            let Some(response::Op::ReadData(data)) = response.op else { panic!("another answer") };
+        while let Some((response, payload)) = stream.next().await.expect("ReadBlock failed") {
+            let Some(response::Op::ReadData(data)) = response.op else { panic!("unexpected response to ReadBlock") };
             assert!(first_mismatch(&payload, &data.crcs).is_none());
             found += payload.len();
         }
@@ -184,8 +195,8 @@ impl Node {
     }
 
     async fn write(&self, block: BlockId, token: Option<Token>, chunk: &Bytes, crcs: &[u32]) {
-        let connection = self.client.connection(&self.target, Lane::Bulk, deadline()).await.expect("it listens");
-        let call = async |op, payload| connection.call(&request(op), payload, deadline()).await.expect("it is taken");
+        let connection = self.client.connection(&self.target, Lane::Bulk, deadline()).await.expect("failed to connect");
+        let call = async |op, payload| connection.call(&request(op), payload, deadline()).await.expect("write failed");
         let members = vec![Bytes::copy_from_slice(self.target.datanode.as_bytes()); 3];
         let durability = Durability::Disk as i32;
         let open = OpenBlock { block: block.get(), epoch: 1, token, durability, members, ..OpenBlock::default() };
@@ -200,12 +211,12 @@ impl Node {
 
 async fn load() {
     let base = std::env::var_os("OZONE_BENCH_DIR").map_or_else(std::env::temp_dir, Into::into);
-    let folder = tempfile::tempdir_in(base).expect("a folder");
+    let folder = tempfile::tempdir_in(base).expect("failed to create a temporary directory");
     let mut started = start(folder.path());
     let input = started.process.stdin.take();
     let node = &started;
     let payload = &Bytes::from((0..SMALL).map(|i| (i * 7) as u8).collect::<Vec<_>>());
-    let container = |n: u64| ContainerId::new(n).expect("a container id");
+    let container = |n: u64| ContainerId::new(n).expect("invalid container ID");
     let next = &AtomicU32::new(1);
     let calls = SMALL_COUNT as f64;
     for (n, in_flight, durability) in
@@ -213,7 +224,7 @@ async fn load() {
     {
         let token = &sign(Operations::WRITE, container(n));
         let put = |_| async move {
-            let block = container(n).block(next.fetch_add(1, Ordering::Relaxed)).expect("a block id");
+            let block = container(n).block(next.fetch_add(1, Ordering::Relaxed)).expect("invalid block ID");
             node.put(block, durability, token.clone(), payload).await;
         };
         let count = if in_flight == 1 { SMALL_COUNT / 8 } else { SMALL_COUNT };
@@ -224,9 +235,9 @@ async fn load() {
     for in_flight in [1, 16, 64] {
         let token = &sign(Operations::READ, container(2));
         let read = |n| async move {
-            // Scattered, as readers are.
+            // Read the blocks in a scattered order, as real readers do.
             let local = first + (n as u32).wrapping_mul(7919) % SMALL_COUNT as u32;
-            node.read(container(2).block(local).expect("a block id"), SMALL, token.clone()).await;
+            node.read(container(2).block(local).expect("invalid block ID"), SMALL, token.clone()).await;
         };
         let what = format!("ReadBlock 4 KiB, {in_flight} at a time");
         measure(node, &what, calls, "call", windowed(SMALL_COUNT, in_flight, read)).await;
@@ -237,14 +248,15 @@ async fn load() {
     let gibs = (LARGE * LARGE_COUNT) as f64 / (1 << 30) as f64;
     let token = &sign(Operations::WRITE, large);
     let write = |n| async move {
-        node.write(large.block(n as u32 + 1).expect("a block id"), token.clone(), chunk, crcs).await;
+        node.write(large.block(n as u32 + 1).expect("invalid block ID"), token.clone(), chunk, crcs).await;
     };
     measure(node, "WriteChunk 1 MiB, 4 blocks", gibs, "GiB", windowed(LARGE_COUNT, 4, write)).await;
     let token = &sign(Operations::READ, large);
-    let read = |n| async move { node.read(large.block(n as u32 + 1).expect("a block id"), LARGE, token.clone()).await };
+    let read =
+        |n| async move { node.read(large.block(n as u32 + 1).expect("invalid block ID"), LARGE, token.clone()).await };
     measure(node, "ReadBlock 16 MiB, 4 at a time", gibs, "GiB", windowed(LARGE_COUNT, 4, read)).await;
-    // Its input ends, and so does it; its folder goes only then.
+    // Closing its standard input stops the datanode. Wait for that before its directory is removed.
     started.client.close();
     drop(input);
-    started.process.wait().expect("it ends");
+    started.process.wait().expect("failed to wait for the datanode process");
 }

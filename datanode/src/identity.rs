@@ -1,4 +1,4 @@
-//! Whose the data folder is: cluster, datanode id, and the disk volumes it had, in one small file.
+//! The identity file of the data directory: the cluster ID, the datanode ID and the disk volumes that were in use.
 //!
 //! ```text
 //! ozone-datanode 1
@@ -6,8 +6,8 @@
 //! datanode 91ab…
 //! volume /disk1
 //! ```
-//! The disk volumes hold their own identity. They are remembered here so that an empty mount point is not taken for a
-//! new disk: everything stored before would count as lost while its disk only waits to be mounted.
+//! Each disk volume also stores its own identity. The volumes are listed here so that an empty mount point is not
+//! mistaken for a new disk. Otherwise all its data would count as lost, although the disk is merely not mounted.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -20,32 +20,34 @@ use ozone_common::{Error, Result};
 const FILE: &str = "DATANODE";
 const HEAD: &str = "ozone-datanode 1";
 
-/// Who this datanode is.
+/// The persistent identity of this datanode.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Identity {
     cluster: ClusterId,
-    /// Made at the first start.
+    /// Generated at the first startup.
     pub datanode: DatanodeId,
-    /// Folders of disk volumes that were in use once.
+    /// Directories of all disk volumes that have ever been in use.
     volumes: BTreeSet<String>,
 }
 
 impl Identity {
-    /// Reads the identity of `data`, or makes it in a folder that is absent or has nothing but mount points, and looks whether the disk volumes `folders` are there.
+    /// Loads the identity from the directory `data`, and checks that the known disk volumes among `folders` are not
+    /// empty. Creates a new identity if `data` is missing or contains only mount points.
     ///
     /// # Errors
-    /// One line: the folder belongs to another cluster or role, a disk volume that was in use is empty now, or the folder cannot be used.
+    /// Fails with a one-line message if the directory belongs to another cluster or role, if it cannot be accessed, or
+    /// if a disk volume that was in use is now empty.
     pub fn load_or_create(env: &Env, data: &Path, folders: &[PathBuf], cluster: ClusterId) -> Result<Self> {
         let refuse = |why: &dyn Display| refuse(data, why);
         let path = data.join(FILE);
         if !env.disk.exists(&path) {
             let names = if env.disk.exists(data) { env.disk.list(data).map_err(|e| refuse(&e))? } else { Vec::new() };
-            // Disk volumes may be mounted in it already; they tell by themselves whose they are.
+            // Disk volumes may already be mounted inside the directory. Their own identity is checked later.
             let is_ours = |name: &String| {
                 name == "lost+found" || folders.iter().any(|folder| folder.starts_with(data.join(name)))
             };
             if let Some(name) = names.iter().find(|name| !is_ours(name)) {
-                return Err(refuse(&format!("has `{name}` in it and is not a datanode's")));
+                return Err(refuse(&format!("is not a datanode directory: it contains `{name}`")));
             }
             env.disk.create_dir_all(data).map_err(|e| refuse(&e))?;
             let made = Self { cluster, datanode: DatanodeId::random(&*env.rng), volumes: BTreeSet::new() };
@@ -55,7 +57,7 @@ impl Identity {
         let bytes = env.disk.read(&path).map_err(|e| refuse(&e))?;
         let found = Self::parse(&bytes).ok_or_else(|| {
             refuse(&format!(
-                "its file `{FILE}` does not read; restore the file from a copy, or empty this folder and the disk \
+                "the file `{FILE}` is corrupt; restore it from a backup, or empty this directory and the disk \
                  volumes to start as a new datanode"
             ))
         })?;
@@ -64,16 +66,16 @@ impl Identity {
         }
         for folder in folders.iter().filter(|folder| found.volumes.contains(&*folder.to_string_lossy())) {
             let held = match env.disk.exists(folder).then(|| env.disk.list(folder)) {
-                // What an empty file system may have by itself.
+                // A new file system can contain `lost+found`.
                 Some(Ok(names)) => names.iter().any(|name| name != "lost+found"),
-                // Cannot be read: a failed disk, which takes out itself alone.
+                // An unreadable directory is a failed disk, which must not prevent startup.
                 Some(Err(_)) => true,
                 None => false,
             };
             if !held {
                 return Err(Error::invalid(format!(
-                    "disk volume `{}` held data of this datanode and is empty now: is its disk mounted? If the disk was replaced, \
-                     take its line out of `{}`",
+                    "disk volume `{}` held data of this datanode but is now empty: is its disk mounted? \
+                     If the disk was replaced, remove its line from `{}`",
                     folder.display(),
                     path.display()
                 )));
@@ -82,15 +84,15 @@ impl Identity {
         Ok(found)
     }
 
-    /// Whether no disk volume was ever in use.
+    /// Returns whether no disk volume has ever been in use.
     pub fn is_new(&self) -> bool {
         self.volumes.is_empty()
     }
 
-    /// Remembers disk volumes that are in use now, those before included.
+    /// Adds the disk volumes that are now in use to the identity file.
     ///
     /// # Errors
-    /// Where the data folder cannot be written.
+    /// Fails if the file cannot be written.
     pub fn remember(&mut self, env: &Env, data: &Path, folders: impl Iterator<Item = PathBuf>) -> Result<()> {
         let before = self.volumes.len();
         self.volumes.extend(folders.map(|folder| folder.to_string_lossy().into_owned()));
@@ -121,7 +123,7 @@ impl Identity {
 }
 
 fn refuse(data: &Path, why: &dyn Display) -> Error {
-    Error::invalid(format!("datanode folder `{}`: {why}", data.display()))
+    Error::invalid(format!("datanode directory `{}`: {why}", data.display()))
 }
 
 #[cfg(test)]
@@ -159,10 +161,10 @@ mod tests {
         refused(&env, "/dn", &[], ClusterId::from_bytes([2; 16]), "`/dn`: belongs to cluster 01010101-");
         env.disk.create_dir_all(Path::new("/other")).unwrap();
         env.disk.write_atomic(Path::new("/other/OM"), b"x").unwrap();
-        refused(&env, "/other", &[], OURS, "has `OM` in it and is not a datanode's");
+        refused(&env, "/other", &[], OURS, "is not a datanode directory: it contains `OM`");
         assert_eq!(env.disk.list(Path::new("/other")).unwrap(), ["OM"]);
         env.disk.write_atomic(Path::new("/dn/DATANODE"), b"ozone-datanode 2\n").unwrap();
-        refused(&env, "/dn", &[], OURS, "`DATANODE` does not read");
+        refused(&env, "/dn", &[], OURS, "`DATANODE` is corrupt");
     }
 
     #[test]
@@ -171,7 +173,7 @@ mod tests {
         for folder in ["/dn/lost+found", "/dn/disks/1", "/dn/disks/2"] {
             env.disk.create_dir_all(Path::new(folder)).unwrap();
         }
-        refused(&env, "/dn", &["/dn/volume"], OURS, "has `disks` in it");
+        refused(&env, "/dn", &["/dn/volume"], OURS, "it contains `disks`");
         load(&env, "/dn", &["/dn/disks/1", "/dn/disks/2"], OURS).unwrap();
     }
 

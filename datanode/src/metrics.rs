@@ -1,4 +1,5 @@
-//! Metrics of the service and the heartbeats. Handles are made once: a request looks up no name.
+//! Metrics of the data service and the heartbeats. The handles are created once, so that requests need no lookup by
+//! name.
 
 use std::sync::Arc;
 
@@ -6,7 +7,7 @@ use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
 use crate::throttle::Foreground;
 
-/// Requests of the block transport.
+/// An operation of the block transport.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(usize)]
 pub(crate) enum Op {
@@ -19,7 +20,7 @@ pub(crate) enum Op {
     ReportCorrupt,
     AbandonBlock,
     ListBlocks,
-    /// Names no operation that this build knows.
+    /// An operation that this build does not know.
     Unknown,
 }
 
@@ -37,7 +38,7 @@ impl Op {
         Self::Unknown,
     ];
 
-    /// As audit lines, logs and metrics name it.
+    /// Returns the name used in audit records, logs and metrics.
     pub const fn name(self) -> &'static str {
         match self {
             Self::PutSmall => "PUT_SMALL",
@@ -54,32 +55,32 @@ impl Op {
     }
 }
 
-/// Handles per operation.
+/// Metric handles of one operation.
 pub(crate) struct OpMetrics {
-    /// Answered with success.
+    /// Number of successful requests.
     pub done: Counter,
-    /// Refused or failed.
+    /// Number of refused or failed requests.
     pub failed: Counter,
-    /// From the request's arrival to its last answer.
+    /// Time from a request's arrival to its last response.
     pub seconds: Histogram,
 }
 
-/// Handles of the data service.
+/// Metric handles of the data service.
 pub(crate) struct ServiceMetrics {
     ops: Vec<OpMetrics>,
-    /// Payload taken in.
+    /// Payload bytes received.
     pub received_bytes: Counter,
-    /// Payload given out.
+    /// Payload bytes sent.
     pub sent_bytes: Counter,
-    /// Tokens refused.
+    /// Number of rejected tokens.
     pub denied: Counter,
-    /// Payloads that were not what their checksums say on arrival.
+    /// Number of received payloads with a checksum mismatch.
     pub damaged: Counter,
-    /// Reads that had to wait for the disk.
+    /// Number of reads that had to wait for the disk.
     pub uncached_reads: Counter,
-    /// Blocks open on connections.
+    /// Number of open blocks on all connections.
     pub open_blocks: Gauge,
-    /// What clients wait for the disks.
+    /// Tracks how long client requests wait for the disks.
     pub foreground: Arc<Foreground>,
 }
 
@@ -102,27 +103,27 @@ impl ServiceMetrics {
         }
     }
 
-    /// Handles of an operation.
+    /// Returns the handles of an operation.
     pub fn op(&self, op: Op) -> &OpMetrics {
         &self.ops[op as usize]
     }
 }
 
-/// Handles of the heartbeats.
+/// Metric handles of the heartbeats and the SCM's commands.
 pub(crate) struct ReportMetrics {
-    /// SCMs with which this datanode is registered now.
+    /// Number of SCMs with which this datanode is currently registered.
     pub registered: Gauge,
-    /// Streams that were opened or tried.
+    /// Number of attempts to open a heartbeat stream.
     pub attempts: Counter,
-    /// Reports sent.
+    /// Number of reports sent.
     pub reports: Counter,
-    /// Containers told to close.
+    /// Number of close commands executed.
     pub closes: Counter,
-    /// Delete transactions carried out.
+    /// Number of delete transactions executed.
     pub deletes: Counter,
-    /// Commands that failed; the SCM sends them again.
+    /// Number of failed commands. The SCM sends them again.
     pub failed: Counter,
-    /// Commands refused because a later SCM was obeyed before.
+    /// Number of commands rejected because of a stale SCM term.
     pub stale: Counter,
 }
 

@@ -1,11 +1,13 @@
-//! Records since when this datanode has not lost a disk volume, in the file `TOGETHER` of its data folder.
+//! Records since when this datanode has not lost a disk volume, in the file `TOGETHER` of its data directory.
 //!
 //! ```text
 //! ozone-disks 1
 //! since 1766120000000
 //! volume 03d4…
 //! ```
-//! One that starts for the first time has had them for ever: 0. A datanode that is asked for a container of after that, and has nothing of it, knows that it never had. Otherwise that may be on a disk which was lost or taken out.
+//! The time is 0 for a new datanode, which has never lost a volume. If a container was opened after that time and has
+//! no replica here, the datanode knows that it never had one. An older container may have been on a disk that was lost
+//! or removed.
 
 use std::path::Path;
 
@@ -17,17 +19,17 @@ use crate::store::VolumeReport;
 const FILE: &str = "TOGETHER";
 const HEAD: &str = "ozone-disks 1";
 
-/// When, UTC milliseconds; `None` while one of `volumes` is not in use.
-/// The time restarts when a volume is taken away. It is 0 for a datanode that `is_new`.
+/// Returns the time since which no volume has been lost, in UTC milliseconds, and updates the file. Returns `None`
+/// while any of `volumes` is out of use. The time is 0 if the datanode `is_new`, and restarts when a volume is removed.
 ///
 /// # Errors
-/// Where the data folder `data` cannot be used.
+/// Fails if the file in the directory `data` cannot be read or written.
 pub(crate) fn since(env: &Env, data: &Path, volumes: &[VolumeReport], is_new: bool) -> Result<Option<u64>> {
     if volumes.iter().any(|volume| volume.failed.is_some()) {
         return Ok(None);
     }
     let path = data.join(FILE);
-    let failed = |error| Error::invalid(format!("datanode folder `{}`: {error}", data.display()));
+    let failed = |error| Error::invalid(format!("datanode directory `{}`: {error}", data.display()));
     let mut ids: Vec<String> = volumes.iter().map(|volume| format!("volume {}\n", volume.id)).collect();
     ids.sort_unstable();
     let text = |since: u64| format!("{HEAD}\nsince {since}\n{}", ids.concat());
@@ -80,14 +82,14 @@ mod tests {
         let both = [volume(1, None), volume(2, None)];
         assert_eq!(after(&both), Some(2000));
         assert_eq!(after(&[volume(2, None), volume(1, None)]), Some(2000));
-        assert_eq!(after(&[volume(1, None), volume(2, Some("it smokes"))]), None);
-        assert_eq!(after(&both), Some(2000), "it is back with all that it had");
+        assert_eq!(after(&[volume(1, None), volume(2, Some("disk failed"))]), None);
+        assert_eq!(after(&both), Some(2000), "the volume came back with its data");
         assert_eq!(after(&both[..1]), Some(6000));
-        assert_eq!(after(&both), Some(6000), "an added volume takes nothing away");
+        assert_eq!(after(&both), Some(6000), "adding a volume loses nothing");
         disk.corrupt(&data.join(FILE), 0, 1);
         assert_eq!(after(&both), Some(8000));
         disk.remove_file(&data.join(FILE)).unwrap();
-        assert_eq!(since(&env, data, &both, true).unwrap(), Some(0), "it never had others");
+        assert_eq!(since(&env, data, &both, true).unwrap(), Some(0), "a new datanode never had other volumes");
         assert_eq!(after(&both), Some(0));
         assert_eq!(after(&both[..1]), Some(10_000));
     }

@@ -1,15 +1,16 @@
-//! Pauses between attempts to reach an SCM.
+//! The backoff between attempts to reach an SCM.
 
 use std::time::Duration;
 
 use ozone_common::backoff::BackoffPolicy;
 
-/// A cluster that starts as a whole is up within a second: the first attempts come in quick succession.
+/// The first attempts follow each other quickly, because a cluster that starts all at once is up within a second.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
-/// LIMIT: an SCM that was away is noticed within this.
+/// LIMIT: the datanode reconnects within this time after an SCM comes back.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Pauses that grow by a third from 20 ms to 2 s, so that each is about a quarter of the time waited so far; a quarter of each is random.
+/// Pauses grow by a third, from 20 ms to 2 s, so that each is about a quarter of the time waited so far. A quarter of
+/// each pause is random jitter.
 pub(super) const RECONNECT: BackoffPolicy =
     BackoffPolicy { initial: PAUSE_MIN, max: PAUSE_MAX, growth_divisor: 3, jitter_divisor: 4 };
 

@@ -1,4 +1,5 @@
-//! The SCM's commands, carried out beside the heartbeat: a slow delete must not make this datanode seem dead.
+//! Executes the SCM's commands in separate tasks, so that a slow delete does not delay heartbeats and make this
+//! datanode look dead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,18 +23,19 @@ use crate::metrics::ReportMetrics;
 use crate::replication::Copier;
 use crate::store::{LocalRange, Store};
 
-/// LIMIT: commands being carried out; beyond, no more are taken from the streams.
+/// LIMIT: maximum number of running commands. At the limit, no more commands are read from the streams.
 const COMMANDS_MAX: usize = 256;
 
-/// Carries commands out.
+/// Executes the commands of all heartbeat streams.
 pub(crate) struct Orders {
     store: Arc<Store>,
     term: TermGuard,
     marks: MarkFile,
     clock: Arc<dyn Clock>,
     places: Arc<Semaphore>,
-    /// Transactions being carried out, and who is to be told: the SCM repeats itself, and its next leader asks again what the last one asked. It may ask for more of the same
-    /// transaction, where this node got another container meanwhile.
+    /// Running deletes, with the streams that wait for their acknowledgement. The SCM repeats commands, and a new
+    /// leader resends those of the old one. The key includes the containers, because the SCM can resend a transaction
+    /// with more containers if this datanode has received another replica in the meantime.
     deleting: Mutex<BTreeMap<(u64, Vec<u64>), Vec<Arc<Listener>>>>,
     copier: Arc<Copier>,
     tasks: TaskTracker,
@@ -42,7 +44,7 @@ pub(crate) struct Orders {
 }
 
 impl Orders {
-    /// Over an open store; its tasks are `tasks`.
+    /// Creates an executor that spawns its tasks on `tasks`.
     pub fn new(
         store: Arc<Store>,
         copier: Arc<Copier>,
@@ -68,9 +70,9 @@ impl Orders {
         })
     }
 
-    /// A place for one more command. cancel-safe.
+    /// Waits for a permit to run one more command. This method is cancel-safe.
     pub async fn place(&self) -> OwnedSemaphorePermit {
-        self.places.clone().acquire_owned().await.expect("nobody closes this semaphore")
+        self.places.clone().acquire_owned().await.expect("the semaphore is never closed")
     }
 
     /// Returns a receiver of the marks that this datanode has stored.
@@ -96,7 +98,7 @@ impl Orders {
         });
     }
 
-    /// Begins to close a replica. That it is CLOSED is told by the store's changes.
+    /// Starts to close a replica. The store's changes later report that it is CLOSED.
     pub fn close(self: &Arc<Self>, term: u64, command: CloseContainer, place: OwnedSemaphorePermit) {
         let orders = self.clone();
         self.tasks.spawn(async move {
@@ -112,14 +114,14 @@ impl Orders {
     async fn carry_out_close(self: &Arc<Self>, term: u64, command: &CloseContainer) -> Result<()> {
         let container = container_id(command.container)?;
         self.admit(term).await?;
-        tracing::info!(%container, epoch = command.epoch, term, "told to close a container");
+        tracing::info!(%container, epoch = command.epoch, term, "closing a container at the SCM's request");
         let (sender, done) = oneshot::channel();
         let CloseContainer { epoch, members, opened_ms, .. } = command;
         self.store.close_container(container, *epoch, (members, *opened_ms), tell(sender));
         answered(done).await
     }
 
-    /// Copies a container here. It takes no place: copies are bounded by themselves.
+    /// Replicates a container to this datanode. Needs no permit, because the replicator has its own limits.
     pub fn replicate(self: &Arc<Self>, term: u64, command: ReplicateContainer) {
         let orders = self.clone();
         self.tasks.spawn(async move {
@@ -133,7 +135,8 @@ impl Orders {
         });
     }
 
-    /// Packs a container of small blocks into another. It takes no place either.
+    /// Packs a container of small blocks into another container. Needs no permit, because the replicator has its own
+    /// limits.
     pub fn pack(self: &Arc<Self>, term: u64, command: PackContainer) {
         let orders = self.clone();
         self.tasks.spawn(async move {
@@ -147,7 +150,7 @@ impl Orders {
         });
     }
 
-    /// Removes a replica, unless the command was so long on its way that the SCM may count on it again.
+    /// Removes a replica, unless the command has expired. After that deadline the SCM may rely on the replica again.
     pub fn remove(self: &Arc<Self>, term: u64, command: DeleteReplica, place: OwnedSemaphorePermit) {
         let orders = self.clone();
         self.tasks.spawn(async move {
@@ -155,10 +158,10 @@ impl Orders {
                 let container = container_id(command.container)?;
                 orders.admit(term).await?;
                 if command.not_after_ms != 0 && command.not_after_ms < orders.clock.now_ms() {
-                    let text = "the command came too late, or this clock is ahead of the SCM's";
+                    let text = "the command has expired, or this datanode's clock is ahead of the SCM's";
                     return Err(Error::new(ErrorCode::DeadlineExceeded, text));
                 }
-                tracing::info!(%container, term, "told to remove a replica");
+                tracing::info!(%container, term, "removing a replica at the SCM's request");
                 let (sender, done) = oneshot::channel();
                 orders.store.remove(container, tell(sender));
                 answered(done).await
@@ -170,7 +173,8 @@ impl Orders {
         });
     }
 
-    /// Deletes blocks, then has `listener` tell the transaction's answer, and whoever else asked for it meanwhile.
+    /// Deletes blocks, and then acknowledges the transaction on `subscriber`'s stream and on every other stream that
+    /// has sent the same command in the meantime.
     pub fn delete(
         self: &Arc<Self>,
         term: u64,
@@ -199,7 +203,7 @@ impl Orders {
                     orders.metrics.deletes.increment(1);
                     asking.iter().for_each(|listener| listener.answer(command.transaction));
                 }
-                // Not answered, so the SCM asks again.
+                // The transaction is not acknowledged, so the SCM sends it again.
                 Err(error) => orders.failed("delete", command.transaction, &error),
             }
             drop(place);
@@ -207,7 +211,7 @@ impl Orders {
     }
 
     async fn carry_out_delete(self: &Arc<Self>, term: u64, command: &DeleteBlocks) -> Result<()> {
-        // All is checked before anything is deleted.
+        // Validate the whole command before deleting anything.
         let parts = command.containers.iter().map(|part| {
             let ranges = part.ranges.iter().map(|range| LocalRange { first: range.first, count: range.count });
             Ok((container_id(part.container)?, ranges.collect::<Vec<_>>()))
@@ -230,26 +234,28 @@ impl Orders {
         if self.term.is_obeyed(term) {
             return Ok(());
         }
-        // May write to the disk.
+        // Accepting a new term writes to the disk.
         let orders = self.clone();
         let admitted = tokio::task::spawn_blocking(move || orders.term.admit(term)).await;
-        admitted.map_err(|error| Error::internal(format!("the check of a command's term: {error}")))?
+        admitted.map_err(|error| Error::internal(format!("failed to check a command's term: {error}")))?
     }
 
     fn failed(&self, what: &'static str, subject: u64, error: &Error) {
         let counter = if error.code == ErrorCode::NotLeader { &self.metrics.stale } else { &self.metrics.failed };
         counter.increment(1);
         if let Some(held_back) = self.failure_lines.pass() {
-            tracing::warn!(command = what, subject, %error, held_back, "a command of the SCM was not carried out");
+            tracing::warn!(command = what, subject, %error, held_back, "failed to execute an SCM command");
         }
     }
 }
 
 fn tell(sender: oneshot::Sender<Result<()>>) -> impl FnOnce(Result<()>) + Send + 'static {
-    // The task that waits is gone only where the whole process stops.
+    // The receiver is dropped only when the process is stopping.
     move |outcome| drop(sender.send(outcome))
 }
 
 async fn answered(done: oneshot::Receiver<Result<()>>) -> Result<()> {
-    done.await.unwrap_or_else(|_| Err(Error::new(ErrorCode::ShuttingDown, "the store stopped before it answered")))
+    done.await.unwrap_or_else(|_| {
+        Err(Error::new(ErrorCode::ShuttingDown, "the store stopped before the operation completed"))
+    })
 }

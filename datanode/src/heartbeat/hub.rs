@@ -1,4 +1,4 @@
-//! What changed, kept for each stream until its next report.
+//! Distributes the store's changes to all heartbeat streams, and buffers them until each stream's next report.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,26 +16,26 @@ use super::pending::{Pending, REPLICAS_MAX};
 use crate::replication::Copier;
 use crate::store::Store;
 
-/// Changes that come together are told together.
+/// Delay after a change, so that changes that happen close together are sent in one report.
 const GATHER: Duration = Duration::from_millis(10);
-/// LIMIT: damaged blocks remembered, to be told to an SCM that returns.
+/// LIMIT: maximum number of corrupt blocks that are kept for an SCM that reconnects.
 const CORRUPT_MAX: usize = 10_000;
 
-/// A stream's place at the hub.
+/// The state that the hub keeps for one heartbeat stream.
 #[derive(Default)]
 pub(crate) struct Listener {
     pending: Mutex<Pending>,
-    /// There is something to tell.
+    /// Notified when there is something to report.
     pub changed: Notify,
 }
 
 struct State {
     listeners: Vec<Arc<Listener>>,
-    /// All damage found since the start.
+    /// All corrupt blocks found since startup.
     corrupt: BTreeMap<BlockId, String>,
 }
 
-/// Hands the store's changes to all streams.
+/// Passes the store's changes to all heartbeat streams.
 pub(crate) struct Hub {
     store: Arc<Store>,
     copier: Arc<Copier>,
@@ -43,12 +43,12 @@ pub(crate) struct Hub {
 }
 
 impl Hub {
-    /// Over an open store.
+    /// Creates a hub without subscribers.
     pub fn new(store: Arc<Store>, copier: Arc<Copier>) -> Arc<Self> {
         Arc::new(Self { store, copier, state: Mutex::new(State { listeners: Vec::new(), corrupt: BTreeMap::new() }) })
     }
 
-    /// Takes changes from the store until shutdown.
+    /// Distributes the store's changes until shutdown.
     pub async fn run(self: Arc<Self>, shutdown: CancellationToken) {
         let taking = async {
             loop {
@@ -61,7 +61,8 @@ impl Hub {
     }
 
     fn take(&self) {
-        // ORDER: held over taking and handing on, so that what is read for a full report meanwhile is not followed by something older.
+        // ORDER: hold the lock while taking and distributing the changes. Otherwise a concurrent full report could be
+        // followed by an older state.
         let mut state = self.state.lock();
         let changes = self.store.take_changes();
         for corrupt in &changes.corrupt {
@@ -79,7 +80,7 @@ impl Hub {
         }
     }
 
-    /// A stream begins; it is told all changes from now on. Ends when the listener is dropped by its stream.
+    /// Subscribes a stream to all changes from now on, until the subscription is dropped.
     pub fn listen(self: &Arc<Self>) -> Listening {
         let listener = Arc::new(Listener::default());
         self.state.lock().listeners.push(listener.clone());
@@ -87,10 +88,10 @@ impl Hub {
     }
 }
 
-/// A stream that is told changes.
+/// A heartbeat stream's subscription to the hub.
 pub(crate) struct Listening {
     hub: Arc<Hub>,
-    /// Its place.
+    /// The stream's pending changes.
     pub listener: Arc<Listener>,
 }
 
@@ -101,7 +102,7 @@ impl Drop for Listening {
 }
 
 impl Listening {
-    /// All there is will be told from now on.
+    /// Starts a full report, which includes all known corrupt blocks.
     pub fn tell_all(&self) {
         let state = self.hub.state.lock();
         let mut pending = self.listener.pending.lock();
@@ -110,9 +111,9 @@ impl Listening {
         self.listener.changed.notify_one();
     }
 
-    /// The next message. Where more is left, the listener is told at once.
+    /// Builds the next report. If more replicas remain to be reported, notifies the subscriber again immediately.
     pub fn next(&self) -> NodeReport {
-        // ORDER: held over reading the store, see `Hub::take`.
+        // ORDER: hold the lock while reading the store; see `ReportHub::distribute_changes`.
         let state = self.hub.state.lock();
         let mut pending = self.listener.pending.lock();
         let replicas = pending.next(REPLICAS_MAX, |after, most| self.hub.store.report_after(after, most));
@@ -141,14 +142,14 @@ impl Listening {
         }
     }
 
-    /// Whether there is anything but the next heartbeat to tell.
+    /// Returns whether there is anything to report before the next regular heartbeat.
     pub fn has_news(&self) -> bool {
         !self.listener.pending.lock().is_empty()
     }
 }
 
 impl Listener {
-    /// A delete transaction was carried out durably.
+    /// Queues the acknowledgement of a delete transaction that is durable.
     pub fn answer(&self, transaction: u64) {
         self.pending.lock().answers.insert(transaction);
         self.changed.notify_one();

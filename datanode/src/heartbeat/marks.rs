@@ -1,4 +1,5 @@
-//! The latest state of the managers that this datanode has seen, stored in the file `MARKS` (docs/operations/rollback.md).
+//! The latest state of the managers that this datanode has seen, stored in the file `MARKS`
+//! (docs/operations/rollback.md).
 //!
 //! ```text
 //! ozone-marks 1
@@ -36,7 +37,7 @@ pub(crate) struct MarkFile {
 }
 
 impl MarkFile {
-    /// Reads the marks from the data directory. A damaged file counts as empty, so that the SCM sees a rollback.
+    /// Reads the marks from the data directory. A corrupt file counts as empty, so that the SCM sees a rollback.
     ///
     /// # Errors
     /// If the file exists and cannot be read.
@@ -45,9 +46,13 @@ impl MarkFile {
         let mut stored = NodeMarks::default();
         if env.disk.exists(&path) {
             let read = env.disk.read(&path);
-            match parse(&read.map_err(|error| Error::internal(format!("read `{}`: {error}", path.display())))?) {
+            match parse(
+                &read.map_err(|error| Error::internal(format!("failed to read `{}`: {error}", path.display())))?,
+            ) {
                 Some(found) => stored = found,
-                None => tracing::warn!(path = %path.display(), "the file is damaged; the SCM will send new marks"),
+                None => {
+                    tracing::warn!(path = %path.display(), "the marks file is corrupt; the SCM will send new marks")
+                }
             }
         }
         stored.saves_at_start = stored.saves;
@@ -85,7 +90,7 @@ impl MarkFile {
         }
         let next = NodeMarks { marks: Some(marks), saves: before.saves + 1, ..before };
         let written = self.env.disk.write_atomic(&self.path, text(&next).as_bytes());
-        written.map_err(|error| Error::internal(format!("write `{}`: {error}", self.path.display())))?;
+        written.map_err(|error| Error::internal(format!("failed to write `{}`: {error}", self.path.display())))?;
         self.stored.send_replace(next);
         Ok(())
     }

@@ -1,12 +1,16 @@
-//! What this datanode tells the SCM, and what the SCM orders: one heartbeat stream per SCM member (docs/internals/containers.md).
+//! Reports to the SCM and commands from it, over one heartbeat stream per SCM member (docs/internals/containers.md).
 //!
 //! ```text
-//!  Store::take_changes ──▶ Hub ──▶ pending of each stream ──▶ report ──▶ SCM
-//!                                            answers ▲           │
-//!                       Store ◀── Orders (term, bounded) ◀───────┘ commands
+//!  Store::take_changes ──▶ ReportHub ──▶ PendingReport of each stream ──▶ SCM
+//!                                          delete acks ▲                   │
+//!            Store ◀── CommandExecutor (checks the term, bounded) ◀────────┘ commands
 //! ```
-//! Invariants: a stream begins with a full report, which may take several messages, and none shows an older state of a replica than one before;
-//! a delete is answered only after it is durable; a command of a term below one obeyed before is refused.
+//!
+//! Invariants:
+//! - A stream starts with a full report, which can span several messages.
+//! - No message shows an older state of a replica than an earlier message did.
+//! - A delete is acknowledged only after it is durable.
+//! - A command is rejected if its term is lower than that of a command accepted before.
 
 mod backoff;
 mod commands;

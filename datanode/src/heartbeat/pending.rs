@@ -1,7 +1,8 @@
-//! What one stream has still to tell about replicas, cut into messages of bounded size.
+//! The changes that one heartbeat stream still has to report, split into messages of bounded size.
 //!
-//! A full report goes through the containers in order, over as many messages as it takes. Each says which containers it is about, and how these are when it is made:
-//! so changes go on being told in between, and whoever listens needs not keep the parts apart until the last.
+//! A full report walks through the containers in order, over as many messages as necessary. Each message names the
+//! range of containers that it covers, and has their state at the time it is built. Incremental changes can therefore
+//! be sent in between, and the SCM can apply each message without waiting for the last one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,45 +12,47 @@ use ozone_proto::scm::v1::{self as wire, NodeReport};
 
 use crate::store::{ReplicaReport, ReplicaState};
 
-/// LIMIT: changed replicas in a message, and containers of a full report: some 80 KB of each. The SCM takes in what others say between two messages.
+/// LIMIT: maximum number of changed replicas in a message, and of containers from a full report (about 80 KB each).
+/// Between two messages the SCM can process the reports of other datanodes.
 pub(super) const REPLICAS_MAX: usize = 1024;
 
-/// See the module.
+/// The changes that have not yet been sent on one stream.
 #[derive(Default)]
 pub(super) struct Pending {
     replicas: BTreeMap<ContainerId, ReplicaReport>,
     pub corrupt: BTreeMap<BlockId, String>,
     pub answers: BTreeSet<u64>,
     pub volumes: bool,
-    /// Of a full report that is under way: the container up to which all is told, 0 at its beginning.
+    /// During a full report, the last container ID that was sent, or 0 at the start.
     all_after: Option<u64>,
 }
 
 impl Pending {
-    /// These changed.
+    /// Records the new state of changed replicas.
     pub fn change(&mut self, replicas: &[ReplicaReport]) {
         self.replicas.extend(replicas.iter().map(|replica| (replica.container, replica.clone())));
     }
 
-    /// Begins a full report, anew where one is under way.
+    /// Starts a full report, or restarts the one in progress.
     pub fn tell_all(&mut self) {
         self.all_after = Some(0);
     }
 
-    /// Whether there is nothing to tell.
+    /// Returns whether there is nothing to report.
     pub fn is_empty(&self) -> bool {
         self.has_told_replicas() && self.corrupt.is_empty() && self.answers.is_empty() && !self.volumes
     }
 
-    /// Whether nothing is left to tell of replicas.
+    /// Returns whether no replicas remain to be reported.
     pub fn has_told_replicas(&self) -> bool {
         self.replicas.is_empty() && self.all_after.is_none()
     }
 
-    /// The next message, as far as it is about replicas: at most `most` that changed, and of a full report the next containers.
+    /// Builds the replica part of the next message: at most `limit` changed replicas, plus the next page of a full
+    /// report.
     ///
-    /// `read(after, most)` gives the replicas of the next `most` containers as they are now, and the last of these where more may follow. Nothing that it gives
-    /// may be older than what was passed to [`Pending::change`].
+    /// `read(after, limit)` must return the current state of the next `limit` containers, and the last ID of that page
+    /// if more may follow. It must not return a state older than one passed to [`PendingReport::add_changes`].
     pub fn next(
         &mut self,
         most: usize,
@@ -59,7 +62,7 @@ impl Pending {
         if let Some(after) = self.all_after {
             let (replicas, last) = read(ContainerId::new(after), most);
             report.containers = replicas.iter().map(wire_replica).collect();
-            // What is known of these is older than what was read.
+            // Drop the pending changes of this page, because they are older than the state that was just read.
             self.replicas.retain(|id, _| id.get() <= after || last.is_some_and(|last| *id > last));
             self.all_after = last.map(ContainerId::get);
             (report.full, report.after, report.up_to) = (true, after, self.all_after.unwrap_or(0));
@@ -105,7 +108,7 @@ mod tests {
 
     const MOST: usize = 3;
 
-    /// A replica in its so-manieth state.
+    /// Returns a replica report whose `used_bytes` holds the version of its state.
     fn replica(id: u64, version: u64) -> ReplicaReport {
         let (container, state) = (ContainerId::new(id).unwrap(), ReplicaState::Closed);
         let (digest, place) = (None, 1);
@@ -129,7 +132,7 @@ mod tests {
     enum Step {
         Change(u64),
         Remove(u64),
-        /// The changes so far are handed to the stream.
+        /// Passes the changes so far to the stream.
         HandOn,
         Send,
         TellAll,
@@ -146,7 +149,7 @@ mod tests {
         prop::collection::vec(step, 0..80)
     }
 
-    /// A datanode with replicas in some state, and what it told by now.
+    /// A model of a datanode's replicas, and of the SCM's view of them.
     #[derive(Default)]
     struct World {
         store: BTreeMap<u64, u64>,
@@ -166,7 +169,7 @@ mod tests {
             self.pending.change(&changes);
         }
 
-        /// Takes a message in as the SCM does.
+        /// Builds the next message and applies it as the SCM does.
         fn send(&mut self) {
             let store = &self.store;
             let report = self.pending.next(MOST, |after, most| {
@@ -187,7 +190,7 @@ mod tests {
                     wire::ReplicaState::Deleted => self.known.remove(&replica.container),
                     _ => self.known.insert(replica.container, replica.used),
                 };
-                assert!(replica.used == 0 || before <= Some(replica.used), "never what it was before");
+                assert!(replica.used == 0 || before <= Some(replica.used), "a report went back to an older state");
             }
         }
     }
@@ -214,7 +217,7 @@ mod tests {
                 }
             }
             if lost {
-                // Another stream: what was pending is gone, and what the SCM knows is of any time.
+                // A new stream starts without pending changes, and the SCM's view can be arbitrarily old.
                 world.pending = Pending::default();
                 world.known.extend([(3, 0), (20, 0)]);
                 world.pending.tell_all();

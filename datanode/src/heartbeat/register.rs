@@ -1,4 +1,5 @@
-//! The first message of a heartbeat stream: who this datanode is, where it is reached, and the proof that it holds the cluster's secret.
+//! The first message of a heartbeat stream: the datanode's ID, its address, and a MAC that shows it has the cluster
+//! secret.
 
 use bytes::Bytes;
 use ozone_common::env::Env;
@@ -7,26 +8,27 @@ use ozone_common::peer::{ClusterSecret, PeerRole, ProofClaims};
 use ozone_proto::common::v1::NodeAddress;
 use ozone_proto::scm::v1::Register;
 
-/// What the proof is bound to (docs/internals/containers.md).
+/// The context to which the MAC is bound (docs/internals/containers.md).
 const SERVICE: &str = "scm.Heartbeats";
 
-/// One run of this process as the SCM knows it.
+/// Identifies one run of this datanode to the SCM.
 #[derive(Clone, Debug)]
 pub(crate) struct Presence {
-    /// Who.
+    /// The datanode's ID.
     pub datanode: DatanodeId,
-    /// Drawn at every start: another one than before tells the SCM that open replicas take no more appends.
+    /// A random value generated at each startup. A new value tells the SCM that the open replicas accept no more
+    /// appends.
     pub incarnation: [u8; 16],
-    /// Where clients reach it.
+    /// The host at which clients reach the datanode.
     pub host: String,
     /// The block transport's port.
     pub data_port: u16,
-    /// Port of metrics and health.
+    /// The HTTP port for metrics and health checks.
     pub http_port: u16,
 }
 
 impl Presence {
-    /// A registration with a proof of its own: each is good once.
+    /// Builds a registration with a new nonce and MAC. Each registration is valid only once.
     pub fn register(&self, secret: &ClusterSecret, env: &Env) -> Register {
         let mut nonce = [0; 16];
         env.rng.fill(&mut nonce);

@@ -1,4 +1,5 @@
-//! One heartbeat stream: registers, reports, takes commands; opened again whenever it ends.
+//! One heartbeat stream. It registers the datanode, sends reports and receives commands, and is reopened whenever it
+//! ends.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -26,17 +27,17 @@ use super::hub::{Hub, Listening};
 use super::register::Presence;
 use crate::metrics::ReportMetrics;
 
-/// For a connection to be up.
+/// Timeout for connecting to an SCM.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// For a registration to be answered: the SCM logs it first.
+/// Timeout for the response to a registration, which the SCM first writes to its Raft log.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
-/// LIMIT: reports on their way; while the SCM takes none, none is made.
+/// LIMIT: maximum number of queued reports. While the queue is full, no new report is built.
 const REPORTS_MAX: usize = 2;
-/// Heartbeats are neither more nor less frequent than this, whatever the SCM says.
+/// Bounds for the heartbeat interval that the SCM requests.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(20);
 const HEARTBEAT_MAX: Duration = Duration::from_secs(10);
 
-/// Tells the SCMs about this datanode.
+/// Sends this datanode's heartbeats and reports to the SCMs.
 pub(crate) struct Reporter {
     presence: Presence,
     secret: ClusterSecret,
@@ -47,7 +48,7 @@ pub(crate) struct Reporter {
     registered: AtomicUsize,
 }
 
-/// A stream that was registered, for as long as it is.
+/// Counts a stream as registered until it is dropped.
 struct Standing<'a>(&'a Reporter);
 
 impl Drop for Standing<'_> {
@@ -58,7 +59,7 @@ impl Drop for Standing<'_> {
 }
 
 impl Reporter {
-    /// Puts the parts together.
+    /// Creates a reporter. [`Reporter::run`] opens its streams.
     pub fn new(
         presence: Presence,
         secret: ClusterSecret,
@@ -70,7 +71,7 @@ impl Reporter {
         Arc::new(Self { presence, secret, env, hub, orders, metrics, registered: AtomicUsize::new(0) })
     }
 
-    /// Whether any SCM has registered this datanode and hears from it.
+    /// Returns whether the datanode has a registered stream to at least one SCM.
     pub fn is_registered(&self) -> bool {
         self.registered.load(Ordering::Relaxed) > 0
     }
@@ -88,11 +89,16 @@ impl Reporter {
                 if registered.into_inner() {
                     backoff = Backoff::new(RECONNECT);
                 }
-                // A cluster that starts as a whole: who comes up first waits for the others without a word.
+                // When a whole cluster starts at once, the SCM may not be up yet. Do not warn during the first seconds.
                 let patient = error.code == ErrorCode::Unavailable && started.elapsed() < CONNECT_TIMEOUT * 3;
                 match if patient { None } else { warnings.pass() } {
                     Some(held_back) => {
-                        tracing::warn!(scm = address, %error, held_back, "no heartbeat stream to the SCM; trying on")
+                        tracing::warn!(
+                            scm = address,
+                            %error,
+                            held_back,
+                            "the heartbeat stream to the SCM failed; retrying"
+                        )
                     }
                     None => tracing::debug!(scm = address, %error, "heartbeat stream ended"),
                 }
@@ -102,7 +108,7 @@ impl Reporter {
         shutdown.run_until_cancelled::<_>(trying).await;
     }
 
-    /// One stream from its registration to its end; gives why it ended.
+    /// Runs one stream from its registration to its end. Returns the error that ended it.
     async fn stream(&self, address: &str, registered: &AtomicBool) -> Error {
         match self.open(address).await {
             Ok((reports, mut commands, listening, greeting)) => {
@@ -135,7 +141,7 @@ impl Reporter {
             marks: Some(self.orders.marks_to_report(&mut self.orders.watch_marks())),
             ..listening.next()
         };
-        reports.try_send(first).map_err(|_| Error::internal("a fresh queue takes a report"))?;
+        reports.try_send(first).map_err(|_| Error::internal("failed to queue the first report of a new stream"))?;
         let mut client = HeartbeatsClient::new(channel)
             .max_decoding_message_size(RPC_MESSAGE_MAX)
             .max_encoding_message_size(RPC_MESSAGE_MAX);
@@ -144,9 +150,9 @@ impl Reporter {
             let greeting = next(&mut commands).await?;
             Ok((commands, greeting))
         };
-        let opened: Result<_> = timeout(REGISTER_TIMEOUT, opening)
-            .await
-            .unwrap_or_else(|_| Err(Error::new(ErrorCode::Unavailable, "the registration was not answered")));
+        let opened: Result<_> = timeout(REGISTER_TIMEOUT, opening).await.unwrap_or_else(|_| {
+            Err(Error::new(ErrorCode::Unavailable, "timeout waiting for the SCM to accept the registration"))
+        });
         let (commands, greeting) = opened?;
         match greeting.command {
             Some(Command::Registered(greeting)) => {
@@ -160,13 +166,13 @@ impl Reporter {
             }
             Some(Command::Refused(refused)) => Err(Error::new(
                 ErrorCode::Unauthenticated,
-                format!("the SCM refuses this datanode: {}", refused.reason),
+                format!("the SCM refused to register this datanode: {}", refused.reason),
             )),
-            _ => Err(Error::internal("the SCM did not answer the registration first")),
+            _ => Err(Error::internal("the SCM's first message was not a response to the registration")),
         }
     }
 
-    /// Reports at least every `heartbeat` and takes commands, until the stream ends.
+    /// Sends a report at least once per `heartbeat` interval and dispatches commands, until the stream ends.
     async fn beat(
         &self,
         reports: mpsc::Sender<NodeReport>,
@@ -185,19 +191,19 @@ impl Reporter {
         loop {
             let due = async {
                 tokio::select! {
-                    // The sender lives as long as `self.orders`.
+                    // The sender lives as long as `self.executor`.
                     Ok(()) = marks.changed() => has_new_marks = true,
                     () = listening.listener.changed.notified() => {}
                     () = sleep_until(next_beat) => {}
                 }
-                // While the SCM takes no reports, changes gather.
+                // While the SCM accepts no reports, changes accumulate in the hub.
                 reports.reserve().await
             };
             let order = async { (self.orders.place().await, next(commands).await) };
             tokio::select! {
                 slot = due => {
                     let slot = slot.map_err(|_| lost())?;
-                    // A notice may be about what the last report told already.
+                    // The notification may be for a change that the previous report already included.
                     if has_new_marks || listening.has_news() || Instant::now() >= next_beat {
                         let marks = std::mem::take(&mut has_new_marks).then(|| self.orders.marks_to_report(&mut marks));
                         send(NodeReport { marks, ..listening.next() }, slot);
@@ -217,11 +223,11 @@ impl Reporter {
                         Some(Command::Marks(marks)) => self.orders.store_marks(term, marks, place),
                         Some(Command::FullReport(_)) => listening.tell_all(),
                         Some(Command::Refused(refused)) => {
-                            let text = format!("the SCM ends the stream: {}", refused.reason);
+                            let text = format!("the SCM closed the heartbeat stream: {}", refused.reason);
                             return Err(Error::new(ErrorCode::Unauthenticated, text));
                         }
                         Some(Command::Registered(_)) | None => {
-                            tracing::debug!("a command that this build does not know, or a greeting out of place");
+                            tracing::debug!("ignoring an unknown command or an unexpected registration response");
                         }
                     }
                 }
@@ -235,9 +241,9 @@ async fn next(commands: &mut Streaming<NodeCommand>) -> Result<NodeCommand> {
 }
 
 fn ended(status: tonic::Status) -> Error {
-    Error::new(ErrorCode::Unavailable, format!("heartbeat stream: {}", status.message()))
+    Error::new(ErrorCode::Unavailable, format!("heartbeat stream failed: {}", status.message()))
 }
 
 fn lost() -> Error {
-    Error::new(ErrorCode::Unavailable, "the SCM ended the heartbeat stream")
+    Error::new(ErrorCode::Unavailable, "the SCM closed the heartbeat stream")
 }

@@ -1,6 +1,7 @@
-//! The highest term of the SCM that this datanode has obeyed, kept on disk.
+//! The highest SCM term from which this datanode has accepted a command, stored on disk.
 //!
-//! A deposed SCM that does not know it yet may still order deletes. Once a datanode has obeyed a later one, it refuses those.
+//! A deposed SCM leader that has not noticed yet may still send deletes. The datanode rejects them once it has accepted
+//! a command of a later term.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +12,7 @@ use parking_lot::Mutex;
 const FILE: &str = "SCM_TERM";
 const HEAD: &str = "ozone-scm-term 1\n";
 
-/// The guard of destructive commands.
+/// Rejects destructive commands from an SCM with a stale term.
 pub(crate) struct TermGuard {
     env: Env,
     path: PathBuf,
@@ -19,17 +20,17 @@ pub(crate) struct TermGuard {
 }
 
 impl TermGuard {
-    /// Reads the highest term from the data folder; 0 where none was obeyed yet.
+    /// Loads the highest term from the data directory. The term is 0 if no command has been accepted yet.
     ///
     /// # Errors
-    /// A file that does not read: going on would forget what was promised.
+    /// Fails if the file is unreadable or corrupt, because starting without it could let stale commands through.
     pub fn load(env: &Env, data: &Path) -> Result<Self> {
         let path = data.join(FILE);
         let highest = if env.disk.exists(&path) {
             let refuse = |why: &dyn std::fmt::Display| Error::internal(format!("file `{}`: {why}", path.display()));
             let bytes = env.disk.read(&path).map_err(|error| refuse(&error))?;
             parse(&bytes).ok_or_else(|| {
-                refuse(&"is damaged; check that no replaced SCM is still running, then delete the file")
+                refuse(&"is corrupt; check that no replaced SCM is still running, then delete the file")
             })?
         } else {
             0
@@ -37,15 +38,17 @@ impl TermGuard {
         Ok(Self { env: env.clone(), path, highest: Mutex::new(highest) })
     }
 
-    /// Lets a destructive command of `term` through; a term higher than those before is durable first. Blocks on the disk then.
+    /// Checks that a destructive command of `term` may run. A new highest term is first made durable, which blocks on
+    /// disk I/O.
     ///
     /// # Errors
-    /// `NotLeader`: a later SCM was obeyed before. `Internal`: the term cannot be made durable, so the command must not be carried out.
+    /// `NotLeader` if a later term was accepted before. `Internal` if the term cannot be made durable; the command must
+    /// not run then.
     pub fn admit(&self, term: u64) -> Result<()> {
-        // Held while writing: a command of the same term waits until the term is durable.
+        // Hold the lock while writing, so that other commands of this term wait until it is durable.
         let mut highest = self.highest.lock();
         if term < *highest {
-            let text = format!("a command of term {term} is refused: the SCM of term {highest} was obeyed before");
+            let text = format!("rejected a command of stale SCM term {term}: term {highest} was already accepted");
             return Err(Error::new(ErrorCode::NotLeader, text));
         }
         if term > *highest {
@@ -64,17 +67,17 @@ impl TermGuard {
 
     fn store(&self, highest: &mut u64, term: u64) -> Result<()> {
         let written = self.env.disk.write_atomic(&self.path, format!("{HEAD}{term}\n").as_bytes());
-        written.map_err(|error| Error::internal(format!("write `{}`: {error}", self.path.display())))?;
+        written.map_err(|error| Error::internal(format!("failed to write `{}`: {error}", self.path.display())))?;
         *highest = term;
         Ok(())
     }
 
-    /// Returns the highest term obeyed so far.
+    /// Returns the highest term accepted so far.
     pub fn highest(&self) -> u64 {
         *self.highest.lock()
     }
 
-    /// Whether `term` is the highest so far, so that [`TermGuard::admit`] lets it through without the disk.
+    /// Returns whether `term` is the highest term so far, in which case [`TermGuard::admit`] needs no disk write.
     pub fn is_obeyed(&self, term: u64) -> bool {
         *self.highest.lock() == term
     }
@@ -102,7 +105,7 @@ mod tests {
         guard.admit(7).unwrap();
         guard.admit(7).unwrap();
         let error = guard.admit(6).unwrap_err();
-        assert!(error.code == ErrorCode::NotLeader && error.message.contains("of term 7 was obeyed"), "{error}");
+        assert!(error.code == ErrorCode::NotLeader && error.message.contains("term 7 was already accepted"), "{error}");
         let guard = TermGuard::load(&env, data).unwrap();
         assert!(guard.is_obeyed(7) && !guard.is_obeyed(8));
         assert!(guard.admit(6).is_err());

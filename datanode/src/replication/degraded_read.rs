@@ -1,6 +1,7 @@
-//! Small blocks for readers while the datanode that has them does not answer: computed by one that has parity, out of what is left of their group.
+//! Degraded reads of packed blocks. While a block's datanode is unavailable, a datanode with parity reconstructs the
+//! block from the rest of its group.
 //!
-//! Readers could not do that themselves: they would see blocks of others.
+//! Clients cannot do this themselves, because they would see other users' blocks.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -30,24 +31,25 @@ use super::reconstruct_packed::Members;
 use super::source::Source;
 use crate::store::StoredBlock;
 
-/// LIMIT: blocks computed at a time.
+/// LIMIT: maximum number of concurrent degraded reads.
 const READS_MAX: usize = 32;
-/// LIMIT: groups whose trailers are remembered, and containers whose members are.
+/// LIMIT: maximum number of cached group trailers, and of cached container layouts.
 const GROUPS_MAX: usize = 64;
 const CONTAINERS_MAX: usize = 1024;
-/// For the SCM to say who the members are; for how long that is good.
+/// Timeout for fetching a container's members from the SCM.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a container's cached members are used.
 const MEMBERS_GOOD_FOR: Duration = Duration::from_secs(10);
-/// Where they cannot be read from, they are asked for again after so long: others may have taken their places.
+/// The shorter TTL that applies after a failed read, because members may have been replaced.
 const MEMBERS_DOUBTED_AFTER: Duration = Duration::from_secs(1);
 
-/// A container's members, by place, and how it is coded.
+/// A container's erasure coding scheme, and its member datanodes in shard order.
 type Known = (Scheme, Vec<NodeAddress>);
 
-/// See the module.
+/// Serves degraded reads, and caches the container layouts and group trailers that they need.
 pub(crate) struct Decoder {
     copier: Arc<Copier>,
-    /// None where no SCM is set.
+    /// `None` if no SCM address is configured.
     scm: Option<SessionClient>,
     members: Mutex<HashMap<ContainerId, (Instant, Arc<Known>)>>,
     groups: Mutex<VecDeque<(BlockId, Arc<Group>)>>,
@@ -55,10 +57,10 @@ pub(crate) struct Decoder {
 }
 
 impl Decoder {
-    /// Asks the SCM at `addresses` where others are.
+    /// Creates a reader that looks up container members from the SCM at `addresses`.
     ///
     /// # Errors
-    /// A malformed address.
+    /// Fails if an address is malformed.
     pub fn new(copier: Arc<Copier>, addresses: Vec<String>, secret: ClusterSecret, env: Env) -> Result<Self> {
         let identity = Identity::Role(PeerRole::Datanode, secret);
         let connect =
@@ -68,16 +70,18 @@ impl Decoder {
         Ok(Self { copier, scm, members, groups, places: Semaphore::new(READS_MAX) })
     }
 
-    /// The part of a block that was asked for, in whole checksum windows, and where it begins. Its token was checked.
+    /// Reconstructs the requested range of a block, extended to whole checksum windows. Returns the start offset and
+    /// the bytes. The caller must have checked the token.
     ///
     /// # Errors
-    /// `BlockNotFound` where its parity is not here, or it is another than the reader means; those of the members that are left.
+    /// `BlockNotFound` if the block's parity is not on this datanode, or if its length or epoch does not match the
+    /// request. Also the errors of reading from the other members.
     pub async fn read(&self, block: BlockId, read: &ReadBlock) -> Result<(u64, Bytes)> {
-        let _place = self.places.acquire().await.expect("nobody closes this semaphore");
+        let _place = self.places.acquire().await.expect("the semaphore is never closed");
         let container = block.container();
         let store = self.copier.store.clone();
         let listing = tokio::task::spawn_blocking(move || store.list_blocks(container, block.local(), 1));
-        let page = listing.await.map_err(|error| Error::internal(format!("list blocks: {error}")))??;
+        let page = listing.await.map_err(|error| Error::internal(format!("failed to list blocks: {error}")))??;
         let parity = page.blocks.first().ok_or_else(|| missing(block))?;
         let known = self.members_of(container, MEMBERS_GOOD_FOR).await?;
         let outcome = self.compute(block, &known, parity, read).await;
@@ -105,16 +109,18 @@ impl Decoder {
         let (at, member) = found.ok_or_else(|| missing(block))?;
         let window = BYTES_PER_CHECKSUM as u64;
         let end = read.offset.checked_add(read.length).filter(|end| read.length > 0 && *end <= read.block_length);
-        let end = end.ok_or_else(|| Error::invalid(format!("block {block}: bytes that it does not have")))?;
+        let end = end.ok_or_else(|| {
+            Error::invalid(format!("block {block}: the requested range is empty or outside the block"))
+        })?;
         let from = read.offset / window * window;
         let to = end.next_multiple_of(window).min(member.length.into());
         let sources = members.iter().enumerate().map(|(shard, address)| Ok((shard, self.source(container, address)?)));
         let others = Members::new(container, *scheme, sources.collect::<Result<_>>()?);
         let column = scheme.code().column(block.local());
-        // All of it, since only that has a checksum which tells whether the others fit together.
+        // Reconstruct the whole block, because only its checksum shows whether the other shards are consistent.
         let whole = others.compute(&group, column, at..at + member.length).await?;
         if combine_windows(&windows(&whole), whole.len() as u64) != member.crc32c {
-            let text = format!("block {block}: what was computed is not what was lost");
+            let text = format!("block {block}: checksum mismatch after reconstruction");
             return Err(Error::new(ErrorCode::Corrupt, text));
         }
         let bytes = whole.slice(from as usize..to as usize);
@@ -122,7 +128,7 @@ impl Decoder {
         Ok((from, bytes))
     }
 
-    /// What a node has of a container, for a client that waits.
+    /// Returns a source without a bandwidth limit, because a client is waiting for the read.
     fn source(&self, container: ContainerId, address: &NodeAddress) -> Result<Source<'_>> {
         Ok(Source { background: false, ..self.copier.source(container, address)? })
     }
@@ -134,7 +140,9 @@ impl Decoder {
         }
         let is_here = |address: &&NodeAddress| address.datanode[..] == self.copier.datanode.as_bytes()[..];
         let here = members.iter().find(is_here);
-        let here = here.ok_or_else(|| Error::new(ErrorCode::BlockNotFound, "this datanode is no member any more"))?;
+        let here = here.ok_or_else(|| {
+            Error::new(ErrorCode::BlockNotFound, "this datanode is no longer a member of the container")
+        })?;
         let source = self.source(parity.block.container(), here)?;
         let group = Arc::new(of_parity(&source, parity).await?);
         let mut groups = self.groups.lock();
@@ -145,7 +153,7 @@ impl Decoder {
         Ok(group)
     }
 
-    /// As they were at most `good_for` ago.
+    /// Returns a container's layout, from the cache if the entry is younger than `ttl` and otherwise from the SCM.
     async fn members_of(&self, container: ContainerId, good_for: Duration) -> Result<Arc<Known>> {
         let now = Instant::now();
         if let Some((at, known)) = self.members.lock().get(&container)
@@ -153,18 +161,20 @@ impl Decoder {
         {
             return Ok(known.clone());
         }
-        let scm = self.scm.as_ref().ok_or_else(|| Error::new(ErrorCode::Unavailable, "no SCM is set"))?;
+        let scm =
+            self.scm.as_ref().ok_or_else(|| Error::new(ErrorCode::Unavailable, "no SCM address is configured"))?;
         let op = Some(scm_request::Op::GetContainers(GetContainers { containers: vec![container.get()] }));
         let options = CallOptions { deadline: now + ASK_TIMEOUT, request_id: "decode".into(), user: None };
         let answer = scm.call(ScmRequest { op }.encode_to_vec().into(), &options).await?;
         let answer = ScmResponse::decode(answer).ok().and_then(|answer| answer.op);
         let Some(scm_response::Op::Containers(list)) = answer else {
-            return Err(Error::internal("the SCM's answer to GetContainers is another's"));
+            return Err(Error::internal("unexpected response to GetContainers from the SCM"));
         };
-        let info = list.containers.into_iter().next().ok_or_else(|| Error::internal("the SCM named no container"))?;
+        let info =
+            list.containers.into_iter().next().ok_or_else(|| Error::internal("the SCM returned no container"))?;
         let replication: Replication = info.replication.parse()?;
         let Redundancy::EcPacked(scheme) = replication.redundancy else {
-            return Err(Error::invalid(format!("container {container} has no parity of small blocks")));
+            return Err(Error::invalid(format!("container {container} is not a packed container")));
         };
         let known = Arc::new((scheme, info.members));
         let mut members = self.members.lock();
@@ -177,5 +187,5 @@ impl Decoder {
 }
 
 fn missing(block: BlockId) -> Error {
-    Error::new(ErrorCode::BlockNotFound, format!("block {block}: its parity is not here"))
+    Error::new(ErrorCode::BlockNotFound, format!("block {block}: parity not found on this datanode"))
 }

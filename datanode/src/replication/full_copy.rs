@@ -1,11 +1,12 @@
-//! A replica as other nodes have it.
+//! Copies a replica from datanodes that have the same replica or shard.
 //!
 //! ```text
-//!  pages of blocks ─▶ those not here are read, verified and stored ─▶ what was deleted meanwhile ─▶ closed, reported with its digest
+//!  list a page of blocks ─▶ read, verify and store each block ─▶ apply deletes ─▶ close and report the digest
 //! ```
-//! Where a source fails, the next one goes on in the middle of what is being read; so a copy is made even where each source has lost something else.
-//! Where none can be reached they are waited for, and the copy goes on at the byte where it was.
-//! The SCM compares digests before it counts a copy.
+//!
+//! If a source fails, the next source continues from the same byte. The copy therefore succeeds even if every source
+//! has lost a different part. If no source is reachable, the copy waits and then resumes. The SCM compares digests
+//! before it counts the new replica.
 //!
 //! LIMIT: [`READS_MAX`] blocks at a time.
 
@@ -20,16 +21,16 @@ use super::source::{Source, check_gone};
 use super::{Copier, READS_MAX, REST};
 use crate::store::{BlockPage, LocalRange, StoredBlock};
 
-/// All sources are given up once each failed so often with nothing between.
+/// The copy fails once every source has failed this many times without any progress in between.
 const ROUNDS: usize = 3;
-/// The same where they are out of reach in the middle of a block: enough for a datanode to start again.
+/// The same limit if the sources become unreachable while a block is read. It is enough for a datanode to restart.
 const ROUNDS_AWAY: usize = 30;
 
 /// Copies the replica, or the shard, that each of `sources` has. There is at least one source.
 pub(super) async fn copy(copier: &Copier, sources: &[&Source<'_>], command: &ReplicateContainer) -> Result<()> {
     let copy = Copy { copier, sources, turn: AtomicUsize::new(0) };
     let container = sources[0].container;
-    // What is here goes first: not before there is somebody who gives another.
+    // The import first removes the local replica, so check beforehand that a source can supply a new one.
     copy.list(0).await?;
     copier.import(container, command, copy.import()).await
 }
@@ -37,26 +38,26 @@ pub(super) async fn copy(copier: &Copier, sources: &[&Source<'_>], command: &Rep
 struct Copy<'a> {
     copier: &'a Copier,
     sources: &'a [&'a Source<'a>],
-    /// Counts up where a source failed: the next one is asked from then on.
+    /// Selects the current source. It is incremented when that source fails.
     turn: AtomicUsize,
 }
 
-/// What failed since something last succeeded.
+/// The failures since the last progress.
 #[derive(Default)]
 struct Failures {
     count: usize,
-    /// Bytes were on their way, and no source said that it cannot give them.
+    /// Whether a block was being read, and every failure was an unreachable source rather than a refusal.
     is_interrupted: bool,
 }
 
 impl<'a> Copy<'a> {
-    /// Whom to ask, and in which turn that is.
+    /// Returns the current source and the cursor value that selected it.
     fn source(&self) -> (&'a Source<'a>, usize) {
         let turn = self.turn.load(Ordering::Relaxed);
         (self.sources[turn % self.sources.len()], turn)
     }
 
-    /// Passes on to the next source, or gives `error` back where all failed.
+    /// Switches to the next source. Returns `error` if all sources have failed too often.
     async fn pass_on(&self, turn: usize, failures: &mut Failures, error: Error) -> Result<()> {
         failures.count += 1;
         failures.is_interrupted &= matches!(error.code, ErrorCode::Unavailable | ErrorCode::ShuttingDown);
@@ -65,10 +66,15 @@ impl<'a> Copy<'a> {
         if failures.count >= rounds * count {
             return Err(error);
         }
-        // Others may have passed on before.
+        // A concurrent read may already have switched.
         if self.turn.compare_exchange(turn, turn + 1, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
             let source = self.sources[turn % count];
-            tracing::warn!(container = %source.container, source = %source.target, %error, "a copy goes on without its source");
+            tracing::warn!(
+                container = %source.container,
+                source = %source.target,
+                %error,
+                "a replication source failed; trying the next one"
+            );
         }
         if failures.count.is_multiple_of(count) {
             tokio::time::sleep(REST).await;
@@ -76,7 +82,7 @@ impl<'a> Copy<'a> {
         Ok(())
     }
 
-    /// A page of blocks, of one that has lost none.
+    /// Lists a page of blocks from a source that has not lost any.
     async fn list(&self, first: u32) -> Result<BlockPage> {
         let mut failures = Failures::default();
         loop {
@@ -84,7 +90,7 @@ impl<'a> Copy<'a> {
             let error = match source.list(first).await {
                 Ok(page) if !page.is_damaged => return Ok(page),
                 Ok(_) => {
-                    let text = format!("the replica of container {} there may have lost blocks", source.container);
+                    let text = format!("the source replica of container {} may have lost blocks", source.container);
                     Error::new(ErrorCode::Corrupt, text)
                 }
                 Err(error) => error,
@@ -93,7 +99,7 @@ impl<'a> Copy<'a> {
         }
     }
 
-    /// What was deleted of the container by now.
+    /// Returns the container's current deleted ranges, from any source.
     async fn deleted(&self) -> Result<Vec<LocalRange>> {
         let mut failures = Failures::default();
         loop {
@@ -112,7 +118,7 @@ impl<'a> Copy<'a> {
             let page = self.list(first).await?;
             let blocks = page.blocks.into_iter().map(|block| async move {
                 match self.fetch(&block).await {
-                    // Deleted since it was listed: the deletes will say so.
+                    // The block was probably deleted after it was listed. That is checked below.
                     Err(error) if matches!(error.code, ErrorCode::BlockNotFound | ErrorCode::BlockDeleted) => {
                         Ok(Some(block.block.local()))
                     }
@@ -131,7 +137,7 @@ impl<'a> Copy<'a> {
         Ok(None)
     }
 
-    /// Reads a block and stores it.
+    /// Reads a block from the sources and stores it locally.
     async fn fetch(&self, stored: &StoredBlock) -> Result<()> {
         let (mut failures, mut incoming) =
             (Failures { count: 0, is_interrupted: true }, Incoming::new(self.copier, *stored));

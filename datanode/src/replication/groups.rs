@@ -1,4 +1,5 @@
-//! The groups of a packed container, one after the other: as its parity tells them, or made of blocks that are listed.
+//! Iterates over the groups of a packed container. Groups are either read from parity trailers or formed from listed
+//! blocks.
 
 use std::collections::VecDeque;
 
@@ -8,7 +9,7 @@ use ozone_ec::{Group, Member, Scheme};
 use super::source::Source;
 use crate::store::{LocalRange, StoredBlock};
 
-/// The blocks of a source, by number, a page at a time.
+/// Iterates over a source's blocks in ID order, fetching one page at a time.
 pub(super) struct Listing<'a> {
     source: &'a Source<'a>,
     page: VecDeque<StoredBlock>,
@@ -16,7 +17,7 @@ pub(super) struct Listing<'a> {
 }
 
 impl<'a> Listing<'a> {
-    /// From the first block on.
+    /// Creates a listing that starts at the first block.
     pub fn new(source: &'a Source<'a>) -> Self {
         Self { source, page: VecDeque::new(), next: Some(0) }
     }
@@ -36,33 +37,34 @@ impl<'a> Listing<'a> {
     }
 }
 
-/// See the module.
+/// An iterator over the groups of a packed container.
 pub(super) enum Groups<'a> {
-    /// Of a member with parity.
+    /// Existing groups, read from a member with parity.
     Known {
-        /// Its blocks.
+        /// The member's parity blocks.
         listing: Listing<'a>,
-        /// The one that could not be read, where that is why there was no next group.
+        /// The parity block whose trailer could not be read, if that is why the last call to `next` failed.
         unread: Option<StoredBlock>,
     },
-    /// Of those that have the blocks between them.
+    /// New groups, formed from the blocks of the sources.
     New {
-        /// How they will be coded.
+        /// The erasure coding scheme of the groups.
         scheme: Scheme,
-        /// Each block is in one of these.
+        /// Each block is in exactly one of these listings.
         listings: Vec<Listing<'a>>,
-        /// Blocks that are left out.
+        /// Blocks to leave out.
         without: &'a [LocalRange],
     },
 }
 
 impl<'a> Groups<'a> {
-    /// As a member's parity tells them.
+    /// Iterates over the groups that a member's parity blocks describe.
     pub fn known(source: &'a Source<'a>) -> Self {
         Self::Known { listing: Listing::new(source), unread: None }
     }
 
-    /// The parity whose group could not be had, where it was for that alone: other members may have it, and those behind it can be had still.
+    /// Returns the parity block if the last call to `next` failed only because its trailer was unreadable. Another
+    /// member may have that trailer, and the iteration can continue with the following groups.
     pub fn take_unread(&mut self) -> Option<StoredBlock> {
         match self {
             Self::Known { unread, .. } => unread.take(),
@@ -70,7 +72,7 @@ impl<'a> Groups<'a> {
         }
     }
 
-    /// The next group; `None` after the last.
+    /// Returns the next group, or `None` after the last one.
     pub async fn next(&mut self) -> Result<Option<Group>> {
         match self {
             Self::Known { listing, unread } => {
@@ -112,9 +114,9 @@ async fn new(scheme: Scheme, listings: &mut [Listing<'_>], without: &[LocalRange
     }
 }
 
-/// What stands behind a block of parity.
+/// Reads a group's description from the trailer of its parity block.
 pub(super) async fn of_parity(source: &Source<'_>, parity: &StoredBlock) -> Result<Group> {
-    let corrupt = || Error::new(ErrorCode::Corrupt, format!("block {} is no parity of small blocks", parity.block));
+    let corrupt = || Error::new(ErrorCode::Corrupt, format!("block {} has no valid parity trailer", parity.block));
     let foot = Group::FOOT_BYTES as u32;
     let foot = source.read(parity, parity.length.checked_sub(foot).ok_or_else(corrupt)?, foot).await?;
     let length = Group::trailer_length(&foot).map(|length| length as u32).ok_or_else(corrupt)?;

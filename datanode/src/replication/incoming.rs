@@ -1,4 +1,4 @@
-//! A block on its way here, from one source or several, one after the other.
+//! Receives one block from a source, or from several sources in turn.
 
 use ozone_common::{Error, Result};
 
@@ -6,15 +6,15 @@ use super::source::{Piece, Source};
 use super::{Copier, answered, patiently};
 use crate::store::{Durability, OpenBlock, PutSmall, StoredBlock, Writer};
 
-/// See the module. Dropped before it is whole, it is given up.
+/// A block that is being received. Dropping it before it is complete abandons the block.
 pub(super) struct Incoming<'a> {
     copier: &'a Copier,
     stored: StoredBlock,
-    /// Where it comes in several pieces.
+    /// Set if the block arrives in several chunks.
     writer: Option<Writer>,
-    /// Bytes that are here.
+    /// Number of bytes stored so far.
     pub at: u32,
-    /// It is added to a closed replica instead of one that is being imported.
+    /// Whether the block is added to a closed replica instead of one that is being imported.
     restores: bool,
 }
 
@@ -28,10 +28,10 @@ impl<'a> Incoming<'a> {
         Self { copier, stored, writer: None, at: 0, restores: true }
     }
 
-    /// Goes on with what a source has, and gives why that did not bring all of it, if it did not.
+    /// Reads the rest of the block from `source`. Returns the source's error if the block is still incomplete.
     ///
     /// # Errors
-    /// Of this node's disks.
+    /// Fails only if the local store fails.
     pub async fn take_from(&mut self, source: &Source<'_>) -> Result<Option<Error>> {
         let mut pieces = match source.begin(&self.stored, self.at, self.stored.length - self.at).await {
             Ok(pieces) => pieces,
@@ -71,7 +71,7 @@ impl<'a> Incoming<'a> {
         Ok(())
     }
 
-    /// All of it is here.
+    /// Makes the block final. All its bytes must have been received.
     pub async fn finish(mut self) -> Result<()> {
         match self.writer.take() {
             Some(writer) => answered(|done| writer.finish(self.stored.length.into(), done)).await,

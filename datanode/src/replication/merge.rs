@@ -5,8 +5,8 @@
 //! same shard, or computed from the others. A block of which too few shards exist is skipped: usually its writer died,
 //! and the OM deletes it when the grant ends.
 //!
-//! The SCM's token is reported only if every source was listed and every obtainable block is here. The SCM removes a
-//! differing replica only after that.
+//! The SCM's token is reported only if every source was listed and every obtainable block is stored locally. The SCM
+//! removes a differing replica only after that.
 //!
 //! LIMIT: one page of each source's block list in memory, and [`READS_MAX`] blocks in flight.
 
@@ -25,7 +25,7 @@ use super::source::{PAGE, Source};
 use super::{Copier, READS_MAX, answered, is_lost, reconstruct};
 use crate::store::{BlockPage, LocalRange, StoredBlock};
 
-/// LIMIT: shards of blocks computed at a time; each holds 1 MiB of every source.
+/// LIMIT: maximum number of blocks whose shard is reconstructed at a time. Each holds 1 MiB from every source.
 const COMPUTED_MAX: usize = 4;
 
 /// The versions of one block, each with the index of the source that listed it.
@@ -36,19 +36,19 @@ struct Merge<'a> {
     container: ContainerId,
     /// The code, if the container is erasure-coded.
     code: Option<Code>,
-    /// The local shard, from 1; 0 for a whole copy.
+    /// The local shard number, counted from 1, or 0 for a full replica.
     shard: u32,
     /// The other replicas, each with its shard.
     sources: &'a [(u32, Source<'a>)],
-    /// Blocks that no source can read do not count as a failure.
+    /// Whether blocks that no source can read are skipped instead of failing the merge.
     skips_lost: bool,
-    /// Blocks that this merge tried to add.
+    /// Number of blocks that this merge tried to add.
     attempts: AtomicU64,
-    /// Blocks that it added.
+    /// Number of blocks that this merge added.
     added: AtomicU64,
 }
 
-/// Carries out a merge. Blocks that were added stay if it fails.
+/// Runs a merge. If it fails, the blocks that were already added are kept.
 ///
 /// # Errors
 /// The first error of a source or of a block; the merge continues past it. Errors of the local replica end it.
@@ -62,7 +62,7 @@ pub(super) async fn merge(
     let scheme: Option<Scheme> = (!command.scheme.is_empty()).then(|| command.scheme.parse()).transpose()?;
     let here = copier.store.shard(container);
     if scheme.is_some() && (shard == 0 || ![0, shard].contains(&here)) {
-        let text = format!("cannot merge into shard {shard} of container {container}: shard {here} is here");
+        let text = format!("cannot merge into shard {shard} of container {container}: this datanode has shard {here}");
         return Err(Error::invalid(text));
     }
     let (code, skips_lost) = (scheme.map(|scheme| scheme.code()), command.partial);
@@ -110,7 +110,7 @@ impl Merge<'_> {
             while let Some(added) = adds.next().await {
                 match added {
                     Err(error) if self.skips_lost && is_lost(&error) => {
-                        tracing::error!(container = %self.container, %error, "a merge skips a block that is lost");
+                        tracing::error!(container = %self.container, %error, "skipping a lost block during a merge");
                     }
                     // The local disk is full, or no source responds: the remaining blocks would fail too.
                     Err(error) if !is_lost(&error) => return Err(error),
@@ -177,7 +177,7 @@ impl Merge<'_> {
         self.begin(stored.block).await?;
         let mut incoming = Incoming::restoring(self.copier, stored);
         let mut failure: Option<Error> = None;
-        // Twice round: each source may be damaged at another part of the block.
+        // Try each source twice, because each may be corrupt in a different part of the block.
         for at in from.iter().chain(from) {
             let Some(error) = incoming.take_from(&self.sources[*at].1).await? else {
                 incoming.finish().await?;
@@ -191,17 +191,17 @@ impl Merge<'_> {
     }
 }
 
-/// What the local replica lacks within one page.
+/// The blocks and deletes that the local replica lacks within one page.
 #[derive(PartialEq, Eq, Debug)]
 struct Difference {
     deletes: Vec<LocalRange>,
-    /// Live blocks that are absent, older or different here, with the local version if there is one.
+    /// Live blocks that are absent, older or different locally, each with the local version if there is one.
     blocks: BTreeMap<BlockId, (Option<StoredBlock>, Versions)>,
 }
 
 /// Compares pages that begin at the same number, up to `end`.
 ///
-/// `is_same_shard` says whether a source stores the same bytes as the local replica.
+/// `is_same_shard` returns whether a source stores the same bytes as the local replica.
 fn difference(
     local: &BlockPage,
     pages: &[(usize, BlockPage)],
@@ -236,7 +236,7 @@ fn difference(
 mod tests {
     use super::*;
 
-    /// Blocks as (number, epoch) and deletes as (first, count).
+    /// Builds a page from blocks as (local ID, epoch) and deletes as (first, count).
     fn page(blocks: &[(u32, u32)], deleted: &[(u32, u32)]) -> BlockPage {
         let container = ContainerId::new(1).unwrap();
         let stored = |&(local, epoch): &(u32, u32)| StoredBlock {

@@ -1,4 +1,4 @@
-//! Copies closed containers from other datanodes to this one, as the SCM asks.
+//! Replicates closed containers from other datanodes to this one, at the SCM's request.
 //!
 //! ```text
 //!  full_copy.rs           copies a replica from another datanode
@@ -12,9 +12,11 @@
 //!  degraded_read.rs       computes a packed block for a reader while its datanode is unavailable
 //!  source.rs              lists and reads the blocks of another datanode
 //! ```
-//! One that this process left half done is begun anew by the next: its blocks are not synced before its end.
 //!
-//! Copies and merges share [`crate::config::Config::copy_bandwidth`].
+//! An import that a restart interrupts starts again from the beginning, because its blocks are not synced until it
+//! ends.
+//!
+//! Replication tasks and merges share [`crate::config::Config::copy_bandwidth`].
 
 mod degraded_read;
 mod full_copy;
@@ -46,20 +48,20 @@ use self::source::Source;
 use crate::store::{LocalRange, NewReplica, Standing, Store};
 use crate::throttle::BandwidthLimiter;
 
-/// LIMIT: containers copied at a time: one for each disk volume, but at least and at most this many.
+/// LIMIT: lower and upper bound for concurrent replication tasks. Within them, the limit is one task per disk volume.
 const COPIES: [usize; 2] = [2, 16];
-/// LIMIT: merges at a time. Most are short, so they do not queue behind copies.
+/// LIMIT: maximum number of concurrent merges. Most merges are short, so they do not queue behind replication tasks.
 const MERGES_MAX: usize = 8;
-/// LIMIT: packed containers that are remembered, for the SCM to hear of.
+/// LIMIT: maximum number of recently packed containers that are kept for reports to the SCM.
 const PACKED_MAX: usize = 64;
-/// LIMIT: blocks of a copy on their way at a time, where sources have them as they are.
+/// LIMIT: maximum number of blocks in flight for one task that copies blocks without decoding them.
 const READS_MAX: usize = 16;
-/// What sources that failed are given before they are asked again.
+/// Delay before retrying sources that failed.
 const REST: Duration = Duration::from_secs(1);
-/// What an overloaded disk is given before it is asked again.
+/// Delay before retrying a write that an overloaded disk refused.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// See the module.
+/// Runs this datanode's replication, merge and packing tasks.
 pub(crate) struct Copier {
     store: Arc<Store>,
     datanode: DatanodeId,
@@ -68,15 +70,15 @@ pub(crate) struct Copier {
     env: Env,
     places: Semaphore,
     merges: Semaphore,
-    /// Being copied, or about to be.
+    /// Containers with a running or queued task.
     under_way: Mutex<BTreeSet<ContainerId>>,
-    /// Filled with small blocks by this node, lately.
+    /// Packed containers that this datanode has recently finished writing.
     packed: Mutex<VecDeque<ContainerId>>,
     pace: BandwidthLimiter,
 }
 
 impl Copier {
-    /// Copies to `datanode`, which is this one.
+    /// Creates a replicator. `datanode` is the ID of this datanode.
     pub fn new(
         store: Arc<Store>,
         (cluster, datanode): (ClusterId, DatanodeId),
@@ -92,15 +94,16 @@ impl Copier {
         Self { store, datanode, data, key, env, places, merges: Semaphore::new(MERGES_MAX), under_way, packed, pace }
     }
 
-    /// Containers that are on their way here, or that this node fills.
+    /// Returns the containers that this datanode is replicating, merging or packing.
     pub fn under_way(&self) -> Vec<ContainerId> {
         self.under_way.lock().iter().copied().collect()
     }
 
-    /// Makes a replica here, or brings the one that is here up to its source. Nothing where that goes on already.
+    /// Creates a local replica, or merges the sources into the existing one. Does nothing if a task for the container
+    /// is already running.
     ///
     /// # Errors
-    /// Of the last source, once all failed; those of this node's disks. What was begun is removed.
+    /// The last source's error if all sources failed, or an error of the local disks. A partial import is removed.
     pub async fn copy(&self, command: &ReplicateContainer) -> Result<()> {
         let container = ozone_proto::convert::container_id(command.container)?;
         if !self.under_way.lock().insert(container) {
@@ -111,27 +114,28 @@ impl Copier {
         outcome
     }
 
-    /// Containers that this node filled with the small blocks of others, lately.
+    /// Returns the packed containers that this datanode has recently finished writing.
     pub fn packed(&self) -> Vec<ContainerId> {
         self.packed.lock().iter().copied().collect()
     }
 
-    /// Packs a container of small blocks into another. Nothing where that goes on already.
+    /// Packs a container of small blocks into another container. Does nothing if that is already running or done.
     ///
     /// # Errors
-    /// Of the first node that fails; the other container is of no use then.
+    /// The error of the first datanode that fails. The target container is then unusable.
     pub async fn pack(&self, command: &PackContainer) -> Result<()> {
         let into = ozone_proto::convert::container_id(command.into)?;
         if self.packed.lock().contains(&into) || !self.under_way.lock().insert(into) {
             return Ok(());
         }
         let outcome = async {
-            let _place = self.places.acquire().await.expect("nobody closes this semaphore");
+            let _place = self.places.acquire().await.expect("the semaphore is never closed");
             pack::pack(self, command).await
         };
         let outcome = outcome.await;
         if outcome.is_ok() {
-            // ORDER: before it is no longer under way, or it would seem to be given up.
+            // ORDER: record the result before leaving `in_progress`, or the SCM could conclude that the task was
+            // abandoned.
             let mut packed = self.packed.lock();
             packed.push_back(into);
             if packed.len() > PACKED_MAX {
@@ -142,12 +146,13 @@ impl Copier {
         outcome
     }
 
-    /// What a node has of a container, to be copied.
+    /// Returns a handle for reading a container's replica from the datanode at `address`.
     fn source(&self, container: ContainerId, address: &NodeAddress) -> Result<Source<'_>> {
         Ok(Source { copier: self, container, target: target(address)?, background: true })
     }
 
-    /// Makes a replica that `fill` puts blocks into, in place of what is here of the container. It gives what is wrong with them, if anything. Nothing is left where that fails.
+    /// Replaces any local replica of the container with a new one, whose blocks `fill` writes. `fill` returns a
+    /// description of the new replica's defect, if it has one. If the import fails, the partial replica is removed.
     async fn import(
         &self,
         container: ContainerId,
@@ -155,20 +160,21 @@ impl Copier {
         fill: impl Future<Output = Result<Option<String>>>,
     ) -> Result<()> {
         let store = &self.store;
-        // ORDER: before what is here goes.
+        // ORDER: check for space before the existing replica is removed.
         if !store.has_room_for(container, command.bytes) {
             return Err(Error::new(
                 ErrorCode::DiskFull,
-                format!("no disk volume has room for {} bytes", command.bytes),
+                format!("no disk volume has {} bytes of free space", command.bytes),
             ));
         }
         if command.keep_existing && store.block_count(container) > 0 {
             let text = format!(
-                "cannot copy container {container}: the replica here has blocks that the SCM has not compared yet"
+                "cannot copy container {container}: the local replica has blocks that the SCM has not compared yet"
             );
             return Err(Error::new(ErrorCode::Unavailable, text));
         }
-        // What was deleted here may not be deleted there yet, and this node answered for it: nobody would say it again.
+        // Keep the local deletes. The sources may not have them yet, and the SCM will not resend deletes that this
+        // datanode has acknowledged.
         let deleted = store.deleted(container)?;
         if store.standing(container) != Standing::Absent {
             answered(|done| store.remove(container, done)).await?;
@@ -186,7 +192,7 @@ impl Copier {
         match filled.await {
             Ok(flaw) => {
                 if let Some(why) = &flaw {
-                    tracing::error!(%container, why, "a replica is made without all that it should have");
+                    tracing::error!(%container, why, "created an incomplete replica; blocks may be lost");
                 }
                 store.end_import(container, command.epoch, flaw)
             }
@@ -199,7 +205,7 @@ impl Copier {
 
     async fn copy_from_any(&self, container: ContainerId, command: &ReplicateContainer) -> Result<()> {
         let permits = if command.only_deletes { &self.merges } else { &self.places };
-        let _permit = permits.acquire().await.expect("nobody closes this semaphore");
+        let _permit = permits.acquire().await.expect("the semaphore is never closed");
         let mut sources = Vec::with_capacity(command.sources.len());
         for (at, source) in command.sources.iter().enumerate() {
             let shard = command.shards.get(at).copied().unwrap_or(0);
@@ -210,14 +216,15 @@ impl Copier {
         }
         let place = command.members.iter().position(|member| member[..] == self.datanode.as_bytes()[..]);
         let shard = if command.scheme.is_empty() { 0 } else { place.map_or(0, |place| place as u32 + 1) };
-        // A sound replica is never replaced by one of the same kind: it may hold blocks that the sources lack.
+        // Never replace a healthy replica with another of the same shard, because it may hold blocks that the sources
+        // lack.
         let has_blocks = self.store.standing(container) == Standing::Closed && self.store.block_count(container) > 0;
         let is_same_kind = shard == 0 || shard == self.store.shard(container);
         if command.merge != 0 || has_blocks && is_same_kind && !command.packed {
             return merge::merge(self, container, shard, &sources, command).await;
         }
         let same: Vec<_> = sources.iter().filter(|(of, _)| *of == shard).map(|(_, source)| source).collect();
-        let mut outcome = Err(Error::invalid(format!("no source is named for container {container}")));
+        let mut outcome = Err(Error::invalid(format!("the command has no source for container {container}")));
         if !same.is_empty() {
             outcome = match command.partial && shard == 0 {
                 true => salvage::copy(self, &same, command).await,
@@ -232,7 +239,8 @@ impl Copier {
         }
     }
 
-    /// Deletes in the replica here what others were told to. Who cannot be asked is asked another time.
+    /// Applies the deletes of all sources to the local replica. An unreachable source is queried again by a later
+    /// command.
     async fn catch_up(&self, container: ContainerId, sources: &[(u32, Source<'_>)]) -> Result<()> {
         let mut outcome = Ok(());
         for (_, source) in sources {
@@ -244,7 +252,7 @@ impl Copier {
         outcome
     }
 
-    /// Deletes here what was deleted elsewhere.
+    /// Applies deletes to the local replica.
     async fn delete(&self, container: ContainerId, deleted: &[LocalRange]) -> Result<()> {
         if deleted.is_empty() {
             return Ok(());
@@ -253,33 +261,35 @@ impl Copier {
     }
 }
 
-/// Whether a block is damaged or gone where it was asked for, rather than out of reach.
+/// Returns whether the error means that a block is corrupt or missing on the source, rather than that the source is
+/// unreachable.
 fn is_lost(error: &Error) -> bool {
     matches!(error.code, ErrorCode::Corrupt | ErrorCode::BlockNotFound | ErrorCode::BlockDeleted)
 }
 
-/// What is wrong with a replica that was made without some blocks: nobody had enough of them.
+/// Describes the defect of a replica that was created without the `lost` blocks. Returns `None` if there are none.
 fn flaw(lost: &[u32]) -> Option<String> {
     let first = lost.iter().min()?;
-    Some(format!("{} blocks could be had from nobody, block {first} the first", lost.len()))
+    Some(format!("{} blocks could not be recovered from any source; the first is block {first}", lost.len()))
 }
 
-/// A datanode as the transport wants it.
+/// Converts a datanode's address to a target of the block transport.
 fn target(address: &NodeAddress) -> Result<Target> {
     Ok(Target {
         datanode: DatanodeId::from_slice(&address.datanode)?,
         host: address.host.as_str().into(),
-        port: u16::try_from(address.data_port).map_err(|_| Error::invalid("a port beyond 65535"))?,
+        port: u16::try_from(address.data_port).map_err(|_| Error::invalid("the data port exceeds 65535"))?,
     })
 }
 
+/// Runs a store operation that takes a callback, and waits for its result.
 async fn answered(ask: impl FnOnce(Box<dyn FnOnce(Result<()>) + Send>)) -> Result<()> {
     let (sender, answer) = oneshot::channel();
     ask(Box::new(move |outcome| drop(sender.send(outcome))));
     answer.await.unwrap_or_else(|_| Err(Error::new(ErrorCode::ShuttingDown, "the store stopped")))
 }
 
-/// [`answered`], again where the disk has too much to do.
+/// Like [`call_store`], but retries while the disk is overloaded.
 async fn patiently(mut ask: impl FnMut(Box<dyn FnOnce(Result<()>) + Send>)) -> Result<()> {
     loop {
         match answered(&mut ask).await {

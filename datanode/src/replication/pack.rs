@@ -1,9 +1,11 @@
-//! Packs the small blocks of a closed container into another, which is open for that alone: each block onto the member that its number says, and for many together
-//! their parity onto others (docs/internals/formats/packed.md).
+//! Packs the small blocks of a closed container into a new container that is open only for this purpose. Each block is
+//! written to the member that its local ID selects, and the parity of each group of blocks to the parity members
+//! (docs/internals/formats/packed.md).
 //!
-//! To those members this is a writer like any other. What comes to an end in the middle is no harm: the SCM gives that container up.
+//! To those members, the packing datanode is an ordinary writer. An interrupted attempt does no harm, because the SCM
+//! abandons the new container.
 //!
-//! LIMIT: two groups in memory for each container that is being packed, 60 to 90 MiB.
+//! LIMIT: two groups (60 to 90 MiB) are in memory for each container that is being packed.
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
@@ -27,12 +29,12 @@ use super::source::{PATIENCE, Source, TOKEN_LIFE_MS, check_gone};
 use super::{Copier, PAUSE, target};
 use crate::store::{LocalRange, StoredBlock};
 
-/// LIMIT: blocks that are read, or written, at a time.
+/// LIMIT: maximum number of concurrent block reads, and of concurrent block writes.
 const BLOCKS_MAX: usize = 32;
 
 struct Packer<'a> {
     copier: &'a Copier,
-    /// Copies of all blocks, or the columns in order.
+    /// One replica with all blocks or, if `has_columns` is set, one source per column in order.
     sources: &'a [Source<'a>],
     has_columns: bool,
     into: ContainerId,
@@ -44,7 +46,7 @@ struct Packer<'a> {
     token: Token,
 }
 
-/// Carries the command out.
+/// Executes a pack command.
 pub(super) async fn pack(copier: &Copier, command: &PackContainer) -> Result<()> {
     let (container, into) = (container_id(command.container)?, container_id(command.into)?);
     let scheme: Scheme = command.scheme.parse()?;
@@ -53,7 +55,11 @@ pub(super) async fn pack(copier: &Copier, command: &PackContainer) -> Result<()>
     let sources = sources.collect::<Result<Vec<_>>>()?;
     let needed = if command.columns { code.data() } else { 1 };
     if sources.len() < needed || command.members.len() != code.shards() {
-        let text = format!("container {container}: {} sources, {} members", sources.len(), command.members.len());
+        let text = format!(
+            "cannot pack container {container}: {} sources and {} members do not match the scheme",
+            sources.len(),
+            command.members.len()
+        );
         return Err(Error::invalid(text));
     }
     let sources = &sources[..needed];
@@ -89,7 +95,8 @@ pub(super) async fn pack(copier: &Copier, command: &PackContainer) -> Result<()>
             match block {
                 Err(local) => gone.push(local),
                 Ok((member, bytes)) => {
-                    // What is gone leaves no gap: whoever makes parity anew, out of what is there then, must come to the same groups.
+                    // A deleted block leaves no gap in its group. A later parity rebuild sees only the stored blocks,
+                    // and must arrive at the same groups.
                     if !next.group.add(member) {
                         packer.write_all(std::mem::replace(&mut next, Part::new(scheme))).await?;
                         if !next.group.add(member) {
@@ -105,12 +112,13 @@ pub(super) async fn pack(copier: &Copier, command: &PackContainer) -> Result<()>
     if gone.is_empty() {
         return Ok(());
     }
-    // The originals go once this is done. In columns nothing is ever deleted: the SCM keeps account of that.
+    // The original container is deleted after packing, so every missing block must have a tombstone. Columns never have
+    // tombstones, because the SCM tracks their deletes.
     let deleted = if command.columns { Vec::new() } else { sources[0].deleted().await? };
     check_gone(container, &gone, &deleted)
 }
 
-/// Blocks whose parity is made together.
+/// A group of blocks and their data, from which parity is computed together.
 struct Part {
     group: Group,
     blocks: Vec<(Member, Bytes)>,
@@ -123,9 +131,9 @@ impl Part {
 }
 
 impl Packer<'_> {
-    /// Has every member make its replica, also those that no block will lie on.
+    /// Makes every member create its replica, including members that will receive no block.
     async fn begin(&self) -> Result<()> {
-        // No block has this number.
+        // No real block has this ID.
         let block = self.into.first_block().get();
         let opening = self.members.iter().map(|target| async move {
             let connection = self.copier.data.connection(target, Lane::Bulk, Instant::now() + PATIENCE).await?;
@@ -141,13 +149,13 @@ impl Packer<'_> {
             block,
             epoch: self.epoch,
             token: Some(self.token.clone()),
-            durability: Durability::Memory as i32, // all is durable before the container is closed
+            durability: Durability::Memory as i32, // closing the container makes the data durable
             members: self.ids.clone(),
             media: self.media as i32,
         }))
     }
 
-    /// Reads blocks that were listed, in order; of those that are there no more it gives the number.
+    /// Reads the listed blocks in order. A block that no longer exists yields `Err` with its local ID.
     async fn read_all(&self, listed: &Group) -> Result<Vec<Result<(Member, Bytes), u32>>> {
         let reads = listed.members().iter().copied().map(|member| async move {
             match self.read(member).await {
@@ -161,7 +169,7 @@ impl Packer<'_> {
         futures::stream::iter(reads).buffered(BLOCKS_MAX).try_collect().await
     }
 
-    /// Writes blocks and their parity.
+    /// Writes a group's blocks and their parity.
     async fn write_all(&self, Part { group, blocks }: Part) -> Result<()> {
         let Some((last, _)) = blocks.last() else { return Ok(()) };
         let last = last.local;
@@ -177,12 +185,12 @@ impl Packer<'_> {
         let column = if self.has_columns { self.scheme.code().column(member.local) } else { 0 };
         let source = &self.sources[column];
         let block = source.container.block(member.local);
-        let block = block.ok_or_else(|| Error::invalid(format!("block {}", member.local)))?;
+        let block = block.ok_or_else(|| Error::invalid(format!("invalid local block ID {}", member.local)))?;
         let Member { epoch, length, crc32c, .. } = member;
         source.read(&StoredBlock { block, epoch, length, crc32c }, 0, length).await
     }
 
-    /// The parity of blocks, each with the trailer behind it.
+    /// Computes a group's parity blocks, each followed by the group's trailer.
     async fn parity(&self, group: Group, blocks: Vec<(Member, Bytes)>) -> Result<Vec<Bytes>> {
         let scheme = self.scheme;
         let compute = move || {
@@ -196,13 +204,14 @@ impl Packer<'_> {
             Ok(parity.into_iter().map(|cell| [&cell[..], &trailer].concat().into()).collect())
         };
         let computed = tokio::task::spawn_blocking(compute).await;
-        computed.map_err(|error| Error::internal(format!("parity of small blocks: {error}")))?
+        computed.map_err(|error| Error::internal(format!("failed to compute the parity of a group: {error}")))?
     }
 
-    /// Has a member store a block. It may be asked again where it has too much to do.
+    /// Writes a block to the member for `shard`, retrying while that member is overloaded.
     async fn write(&self, shard: usize, local: u32, bytes: Bytes) -> Result<()> {
         let target = &self.members[shard];
-        let block = self.into.block(local).ok_or_else(|| Error::invalid(format!("block {local}")))?.get();
+        let block =
+            self.into.block(local).ok_or_else(|| Error::invalid(format!("invalid local block ID {local}")))?.get();
         loop {
             let written = match bytes.len() <= SMALL_BLOCK_MAX {
                 true => self.put(target, block, &bytes).await,
@@ -238,7 +247,7 @@ impl Packer<'_> {
             connection.call(request, payload, Instant::now() + PATIENCE).await.map(|(response, _)| response)
         };
         let Some(response::Op::BlockOpened(opened)) = call(&self.open(block), Bytes::new()).await?.op else {
-            return Err(Error::internal(format!("{target}: the answer to OpenBlock is another's")));
+            return Err(Error::internal(format!("{target}: unexpected response to OpenBlock")));
         };
         let step = (opened.window_bytes as usize).min(SMALL_BLOCK_MAX);
         for (number, chunk) in bytes.chunks(step).enumerate() {

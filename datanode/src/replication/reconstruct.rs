@@ -1,13 +1,16 @@
-//! A shard made of others.
+//! Reconstructs an erasure-coded shard from the other shards.
 //!
 //! ```text
-//!  lists of all sources ─▶ for each block: its trailer ─▶ stretch after stretch, from as many shards as the code needs ─▶ the checksum that the trailer has of it ─▶ final
+//!  list all sources ─▶ per block: read the trailer ─▶ decode range by range ─▶ verify the checksum ─▶ finish
 //! ```
-//! A source that fails is replaced by another, as long as there are enough. A block that too few sources have was never committed, since a commit waits for all shards: it is left
-//! out, where all sources could be asked. So is one that is lost for good where a shard without it is better than none: then the shard is UNHEALTHY. What was deleted anywhere is deleted here.
 //!
-//! LIMIT: [`BLOCKS_MAX`] blocks at a time, each with one stretch of every source in memory. The lists are held as a whole: 20 bytes a block, and blocks
-//! of shards are large.
+//! A source that fails is replaced by another as long as enough remain. A block that too few sources have was never
+//! committed, because a commit waits for all shards. It is left out, provided that all sources were reachable. If the
+//! command allows a partial result, a permanently lost block is also left out, and the new shard is UNHEALTHY. A block
+//! that was deleted on any source is deleted in the new shard.
+//!
+//! LIMIT: [`BLOCKS_MAX`] blocks at a time, each with one range of every source in memory. The complete block lists are
+//! in memory too, at 20 bytes per block; erasure-coded blocks are large and therefore few.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,43 +29,43 @@ use super::source::Source;
 use super::{Copier, answered, flaw, is_lost};
 use crate::store::{Durability, LocalRange, OpenBlock, StoredBlock, Writer};
 
-/// LIMIT: blocks made at a time.
+/// LIMIT: maximum number of blocks reconstructed at a time.
 const BLOCKS_MAX: usize = 4;
-/// Bytes of each shard that are read at a time.
+/// Number of bytes read from each shard at a time.
 const STRETCH: u64 = 1 << 20;
 
 const _: () = assert!(STRETCH.is_multiple_of(BYTES_PER_CHECKSUM as u64));
 
-/// A shard, from 0, of whoever can be reached.
+/// A reachable source with its shard index, counted from 0, and its blocks.
 struct Shard<'a> {
     index: usize,
     source: Source<'a>,
     blocks: BTreeMap<u32, StoredBlock>,
 }
 
-/// One block on one shard.
+/// One shard of one block.
 type Part<'a> = (&'a Shard<'a>, &'a StoredBlock);
 
 struct Maker<'a> {
     copier: &'a Copier,
     container: ContainerId,
     codec: Codec,
-    /// The shard that is made, from 0.
+    /// Index of the shard to reconstruct, counted from 0.
     wanted: usize,
     shards: Vec<Shard<'a>>,
-    /// Some that should be there could not be asked.
+    /// Whether some sources could not be listed.
     is_unsure: bool,
-    /// Some may have lost blocks.
+    /// Whether some sources may have lost blocks.
     has_damaged: bool,
-    /// Some were out of reach in the middle.
+    /// Whether a source became unreachable during the reconstruction.
     has_failed: AtomicBool,
-    /// Blocks that nobody has enough of may be left out.
+    /// Whether blocks with too few surviving shards may be left out.
     is_partial: bool,
-    /// Blocks are added to a closed replica instead of one that is being imported.
+    /// Whether blocks are added to a closed replica instead of one that is being imported.
     restores: bool,
 }
 
-/// Makes the shard with number `wanted`, from 1.
+/// Reconstructs shard number `target_shard`, counted from 1, as a new local replica.
 pub(super) async fn make(
     copier: &Copier,
     container: ContainerId,
@@ -85,7 +88,7 @@ pub(super) async fn make(
     }
     let (there, needed) = (shards.len(), scheme.code().data());
     if there < needed {
-        let text = format!("container {container}: {there} shards can be had, {needed} are needed to make another");
+        let text = format!("cannot reconstruct container {container}: {there} shards available, {needed} needed");
         return Err(last.map_or_else(|| Error::new(ErrorCode::Unavailable, &*text), |error| error.context(&text)));
     }
     let maker = Maker {
@@ -103,9 +106,9 @@ pub(super) async fn make(
     copier.import(container, command, maker.all(&deleted)).await
 }
 
-/// Computes shard `wanted`, from 1, of one block and adds it to the closed replica.
+/// Reconstructs shard `target_shard`, counted from 1, of one block and adds it to the closed replica.
 ///
-/// `parts` are at least as many different shards of the block as the code needs, each with its number.
+/// `parts` must hold at least as many different shards of the block as the code needs, each with its number.
 pub(super) async fn restore(
     copier: &Copier,
     code: ozone_ec::Code,
@@ -134,7 +137,8 @@ pub(super) async fn restore(
 }
 
 impl Maker<'_> {
-    /// Every block but those that are `deleted`, and then what was deleted by the end. Gives what is wrong with the shard.
+    /// Reconstructs every block that is not in `deleted`, and then applies the sources' latest deletes. Returns a
+    /// description of the shard's defect if blocks were lost.
     async fn all(&self, deleted: &[LocalRange]) -> Result<Option<String>> {
         let mut locals: Vec<u32> = self.shards.iter().flat_map(|shard| shard.blocks.keys().copied()).collect();
         locals.sort_unstable();
@@ -154,9 +158,10 @@ impl Maker<'_> {
         Ok(flaw(&lost.into_iter().flatten().collect::<Vec<u32>>()))
     }
 
-    /// What was deleted by now. A delete that is done was answered by all members, so that any one knows of it.
+    /// Returns the current deleted ranges from the first source that responds. One source is enough, because a
+    /// completed delete was acknowledged by all members.
     async fn deleted(&self) -> Result<Vec<LocalRange>> {
-        let mut last = Error::invalid(format!("no source is named for container {}", self.container));
+        let mut last = Error::invalid(format!("the command has no source for container {}", self.container));
         for shard in &self.shards {
             match shard.source.deleted().await {
                 Ok(deleted) => return Ok(deleted),
@@ -170,17 +175,17 @@ impl Maker<'_> {
         let mut from: Vec<Part<'_>> =
             self.shards.iter().filter_map(|shard| Some((shard, shard.blocks.get(&local)?))).collect();
         if from.len() < self.codec.code().data() {
-            let why = format!("block {local} of container {}: too few of its shards can be", self.container);
+            let why = format!("block {local} of container {}: too few shards", self.container);
             if self.is_unsure {
-                return Err(Error::new(ErrorCode::Unavailable, format!("{why} asked for")));
+                return Err(Error::new(ErrorCode::Unavailable, format!("{why} are reachable")));
             }
             if self.has_damaged {
-                return Err(Error::new(ErrorCode::Corrupt, format!("{why} had")));
+                return Err(Error::new(ErrorCode::Corrupt, format!("{why} survive")));
             }
-            tracing::info!(container = %self.container, local, "a block that was never written whole is left out");
+            tracing::info!(container = %self.container, local, "skipping a block that was never completely written");
             return Ok(());
         }
-        // Blocks take turns with the sources.
+        // Start at a different source for each block, to spread the load.
         let turn = local as usize % from.len();
         from.rotate_left(turn);
         let (bytes, trailer) = self.trailer(&mut from).await?;
@@ -197,7 +202,7 @@ impl Maker<'_> {
         }
     }
 
-    /// The trailer that enough shards agree with; others are left out from then on.
+    /// Finds a trailer that matches the lengths of enough shards, and drops the other shards from `parts`.
     async fn trailer(&self, from: &mut Vec<Part<'_>>) -> Result<(Bytes, Trailer)> {
         let code = self.codec.code();
         loop {
@@ -214,7 +219,10 @@ impl Maker<'_> {
                         from.retain(|part| fits(part, trailer.layout));
                         return Ok((bytes, trailer));
                     }
-                    Error::new(ErrorCode::Corrupt, format!("block {}: its shards do not fit together", stored.block))
+                    Error::new(
+                        ErrorCode::Corrupt,
+                        format!("block {}: the shards are inconsistent with the trailer", stored.block),
+                    )
                 }
                 Err(error) => error,
             };
@@ -222,7 +230,7 @@ impl Maker<'_> {
         }
     }
 
-    /// Goes on without a source, where there are enough others.
+    /// Drops a source from `parts`. Returns `error` if too few sources would remain.
     fn give_up(&self, from: &mut Vec<Part<'_>>, at: usize, error: Error) -> Result<()> {
         if !is_lost(&error) {
             self.has_failed.store(true, Ordering::Relaxed);
@@ -231,7 +239,11 @@ impl Maker<'_> {
             return Err(error);
         }
         let (shard, _) = from.remove(at);
-        tracing::warn!(source = %shard.source.target, %error, "a shard cannot be used to make another");
+        tracing::warn!(
+            source = %shard.source.target,
+            %error,
+            "failed to read a shard for reconstruction; using another source"
+        );
         Ok(())
     }
 
@@ -243,7 +255,7 @@ impl Maker<'_> {
             let made = self.stretch(from, trailer.layout, at, count).await?;
             let crcs = windows(&made);
             crc = crc32c_combine(crc, combine_windows(&crcs, count), count);
-            // Behind a part of a window no other chunk may follow: the trailer comes with it.
+            // No chunk may follow a partial checksum window, so the trailer is appended together with it.
             if count.is_multiple_of(BYTES_PER_CHECKSUM as u64) {
                 answered(|done| writer.append(at, crcs, made.freeze(), done)).await?;
             } else {
@@ -258,13 +270,13 @@ impl Maker<'_> {
             answered(|done| writer.append(length, windows(&end), end, done)).await?;
         }
         if trailer.crcs.get(self.wanted) != Some(&crc) {
-            let text = format!("block {}: what was made of its shards is not what was lost", writer.block());
+            let text = format!("block {}: checksum mismatch after reconstruction", writer.block());
             return Err(Error::new(ErrorCode::Corrupt, text));
         }
         Ok(())
     }
 
-    /// Computes `count` bytes from `at` on.
+    /// Reconstructs `count` bytes of the shard, starting at `offset`.
     async fn stretch(&self, from: &mut Vec<Part<'_>>, layout: Layout, at: u64, count: u64) -> Result<Buffer> {
         loop {
             let reads = from.iter().take(self.codec.code().data()).enumerate().map(|(number, part)| async move {
@@ -288,12 +300,15 @@ impl Maker<'_> {
 async fn trailer_bytes(source: &Source<'_>, code: ozone_ec::Code, stored: &StoredBlock) -> Result<Bytes> {
     let size = Trailer::size(code) as u32;
     let at = stored.length.checked_sub(size).ok_or_else(|| {
-        Error::new(ErrorCode::Corrupt, format!("block {}: a shard of {} bytes", stored.block, stored.length))
+        Error::new(
+            ErrorCode::Corrupt,
+            format!("block {}: a shard of {} bytes is too short", stored.block, stored.length),
+        )
     })?;
     source.read(stored, at, size).await
 }
 
-/// `there` bytes, and zeros behind them.
+/// Reads `available` bytes at `offset` and pads them with zeros to `count` bytes.
 async fn read_padded(source: &Source<'_>, stored: &StoredBlock, at: u32, there: u32, count: usize) -> Result<Bytes> {
     let bytes = if there == 0 { Bytes::new() } else { source.read(stored, at, there).await? };
     if bytes.len() == count {

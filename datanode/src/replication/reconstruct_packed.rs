@@ -1,4 +1,5 @@
-//! A member's part of a packed container made of what others have: small blocks out of columns and parity, or parity anew (docs/internals/formats/packed.md).
+//! Reconstructs one member's part of a packed container from the other members: either a column of small blocks or the
+//! parity (docs/internals/formats/packed.md).
 
 use std::ops::Range;
 
@@ -15,10 +16,10 @@ use super::source::Source;
 use super::{Copier, flaw, is_lost, patiently};
 use crate::store::{Durability, PutSmall, StoredBlock};
 
-/// LIMIT: blocks of a column that are read at a time.
+/// LIMIT: maximum number of concurrent block reads per column.
 const READS_MAX: usize = 16;
 
-/// Members of a packed container that can be asked, each with its place from 0.
+/// The members of a packed container that can serve as sources, each with its shard index, counted from 0.
 pub(super) struct Members<'a> {
     container: ContainerId,
     codec: Codec,
@@ -30,12 +31,13 @@ impl<'a> Members<'a> {
         Self { container, codec: Codec::new(scheme.code()), sources }
     }
 
-    /// The group of a block of parity, as any member with parity has it that can still be read; `error` where none has.
+    /// Reads the group of a parity block from any parity member that still can. If none can, returns `error`, or a
+    /// later error that shows that a member was merely unreachable.
     async fn group_of(&self, parity: &StoredBlock, mut error: Error) -> Result<Group> {
         for (_, source) in self.sources.iter().filter(|(shard, _)| *shard >= self.codec.code().data()) {
             match of_parity(source, parity).await {
                 Ok(group) => return Ok(group),
-                // Who is out of reach may have it.
+                // Prefer the error of an unreachable member, because that member may still have the trailer.
                 Err(other) if is_lost(&error) => error = other,
                 Err(_) => {}
             }
@@ -43,11 +45,12 @@ impl<'a> Members<'a> {
         Err(error)
     }
 
-    /// Bytes `range` of a shard of a group, computed from as many others as the code needs. Who fails is replaced by another, while there are enough.
+    /// Reconstructs `range` of shard `target_index` of a group from as many other shards as the code needs. A member
+    /// that fails is replaced by another as long as enough remain.
     pub async fn compute(&self, group: &Group, wanted: usize, range: Range<u32>) -> Result<Bytes> {
         let needed = self.codec.code().data();
         let mut from: Vec<_> = self.sources.iter().filter(|(shard, _)| *shard != wanted).collect();
-        // Groups take turns with the members.
+        // Start at a different member for each group, to spread the load.
         let turn = group.members().first().map_or(0, |first| first.local as usize) % from.len().max(1);
         from.rotate_left(turn);
         let mut last = None;
@@ -67,26 +70,34 @@ impl<'a> Members<'a> {
                 }
                 Err((at, error)) => {
                     let (_, source) = from.remove(at);
-                    tracing::debug!(source = %source.target, %error, "a member cannot help to compute small blocks");
-                    // Who was out of reach may have what the others lost.
+                    tracing::debug!(
+                        source = %source.target,
+                        %error,
+                        "failed to read from a member to reconstruct packed blocks"
+                    );
+                    // Prefer the error of an unreachable member, because it may have the data that the others lost.
                     last = last.filter(|before| !is_lost(before)).or(Some(error));
                 }
             }
         }
-        let text = format!("container {}: {} members can be had, {needed} are needed", self.container, from.len());
+        let text = format!(
+            "cannot reconstruct container {}: {} members available, {needed} needed",
+            self.container,
+            from.len()
+        );
         Err(last.map_or_else(|| Error::new(ErrorCode::Unavailable, &*text), |error| error.context(&text)))
     }
 
-    /// Bytes `range` of what a member has of a group, with zeros behind a column that is shorter.
+    /// Reads `range` of one member's shard of a group. A short column is padded with zeros.
     async fn read(&self, source: &Source<'_>, group: &Group, shard: usize, range: Range<u32>) -> Result<Vec<u8>> {
         let stored = |Member { local, epoch, length, crc32c }: Member| {
             let block = self.container.block(local);
-            let block =
-                block.ok_or_else(|| Error::invalid(format!("block {local} of container {}", self.container)))?;
+            let block = block
+                .ok_or_else(|| Error::invalid(format!("invalid block {local} of container {}", self.container)))?;
             Ok::<_, Error>(StoredBlock { block, epoch, length, crc32c })
         };
         if shard >= self.codec.code().data() {
-            let last = group.members().last().ok_or_else(|| Error::invalid("a group without blocks"))?;
+            let last = group.members().last().ok_or_else(|| Error::invalid("the group has no blocks"))?;
             let parity = stored(Member { length: group.stored_length(), ..*last })?;
             return source.read(&parity, range.start, range.len() as u32).await.map(Vec::from);
         }
@@ -107,7 +118,7 @@ impl<'a> Members<'a> {
     }
 }
 
-/// Makes the part of the member at `place`, from 1. `sources` have the places that are beside them.
+/// Reconstructs the part of the member at `position`, counted from 1. Each source comes with its own position.
 pub(super) async fn make(
     copier: &Copier,
     container: ContainerId,
@@ -122,12 +133,14 @@ pub(super) async fn make(
     let members = Members::new(container, scheme, others);
     let mut groups = match members.sources.iter().find(|(shard, _)| *shard >= data) {
         Some((_, source)) => Groups::known(source),
-        // All parity is lost: then no block is.
+        // If all parity is lost, every column must still exist, and the groups can be formed again.
         None => {
             let listings: Vec<_> = members.sources.iter().map(|(_, source)| Listing::new(source)).collect();
             if listings.len() < data {
-                let text =
-                    format!("container {container}: {} of {data} columns can be had, and no parity", listings.len());
+                let text = format!(
+                    "cannot reconstruct container {container}: no parity and only {} of {data} columns",
+                    listings.len()
+                );
                 return Err(Error::new(ErrorCode::Unavailable, text));
             }
             Groups::New { scheme, listings, without: &[] }
@@ -175,12 +188,14 @@ pub(super) async fn make(
     copier.import(container, command, fill).await
 }
 
-/// Stores a block here, if it is what it should be.
+/// Verifies a reconstructed block against its checksum and stores it locally.
 async fn put(copier: &Copier, container: ContainerId, member: Member, bytes: Bytes) -> Result<()> {
-    let block = container.block(member.local).ok_or_else(|| Error::invalid(format!("block {}", member.local)))?;
+    let block = container
+        .block(member.local)
+        .ok_or_else(|| Error::invalid(format!("invalid local block ID {}", member.local)))?;
     let crcs = windows(&bytes);
     if combine_windows(&crcs, bytes.len() as u64) != member.crc32c {
-        let text = format!("block {block}: what was computed is not what was lost");
+        let text = format!("block {block}: checksum mismatch after reconstruction");
         return Err(Error::new(ErrorCode::Corrupt, text));
     }
     let put = || PutSmall {

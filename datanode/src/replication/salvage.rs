@@ -1,12 +1,16 @@
-//! What is left of a replica that nobody has whole any more.
+//! Salvages the surviving blocks of a container of which no datanode has a complete replica.
 //!
 //! ```text
-//!  lists of all sources ─▶ each block from whoever still has it; where one fails, the next goes on in the middle ─▶ all is there: CLOSED
-//!                                                                                                           └──▶ something is lost: UNHEALTHY
+//!  list all sources ─▶ read each block from any source that has it ─┬─▶ all blocks recovered: CLOSED
+//!                                                                   └─▶ some blocks lost: UNHEALTHY
 //! ```
-//! Who is out of reach may have what the others lost, and is waited for. One that stays away for [`AWAY_MAX`] counts as lost, and what came from it by then is kept.
 //!
-//! LIMIT: [`READS_MAX`] blocks at a time, and one of the places for copies while it waits. The lists are held as a whole.
+//! If a source fails within a block, the next source continues from the same byte. The task waits for an unreachable
+//! source, because that source may have the data that the others lost. A source that stays unreachable for
+//! [`UNREACHABLE_TIMEOUT`] counts as lost, and the blocks already read from it are kept.
+//!
+//! LIMIT: [`READS_MAX`] blocks at a time. The task keeps its replication permit while it waits. The complete block
+//! lists are in memory.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,23 +26,23 @@ use super::source::Source;
 use super::{Copier, READS_MAX, REST, flaw, is_lost};
 use crate::store::{LocalRange, StoredBlock};
 
-/// Longer than the SCM waits for a datanode.
+/// How long to wait for an unreachable source. It is longer than the SCM waits for a datanode.
 const AWAY_MAX: Duration = Duration::from_secs(600);
 
-/// Copies what `sources` have together.
+/// Creates a local replica from the union of the blocks of `sources`.
 pub(super) async fn copy(copier: &Copier, sources: &[&Source<'_>], command: &ReplicateContainer) -> Result<()> {
     let (mut blocks, mut deleted, mut is_complete) = (BTreeMap::<u32, StoredBlock>::new(), Vec::new(), false);
     for source in sources {
         let all = source.list_all().await?;
         for stored in all.blocks {
             let known = blocks.entry(stored.block.local()).or_insert(stored);
-            // Who was not sealed with the others may have bytes that nobody committed.
+            // A replica that missed a seal may have bytes that were never committed.
             if known.epoch < stored.epoch {
                 *known = stored;
             }
         }
         deleted.extend(all.deleted);
-        // It knows of all blocks that there were.
+        // A source with a complete listing names every block that the container had.
         is_complete |= !all.is_damaged;
     }
     leave_out(&mut blocks, &deleted);
@@ -48,17 +52,17 @@ pub(super) async fn copy(copier: &Copier, sources: &[&Source<'_>], command: &Rep
     copier.import(container, command, rest.import(blocks, deleted, is_complete)).await
 }
 
-/// Takes out what was deleted. There may be many of either.
+/// Removes the deleted ranges from `blocks`. Both can be large.
 fn leave_out<T>(blocks: &mut BTreeMap<u32, T>, deleted: &[LocalRange]) {
     for LocalRange { first, count } in deleted {
         blocks.extract_if(first..&first.saturating_add(*count), |_, _| true).for_each(drop);
     }
 }
 
-/// Who has a part.
+/// A source and its reachability.
 struct Left<'a> {
     source: &'a Source<'a>,
-    /// Since when it has been out of reach.
+    /// Since when the source has been unreachable.
     away_since: Mutex<Option<Instant>>,
 }
 
@@ -74,7 +78,7 @@ struct Rest<'a> {
 }
 
 impl Rest<'_> {
-    /// Gives what is wrong with the copy.
+    /// Copies all readable blocks. Returns a description of the replica's defect if blocks are, or may be, lost.
     async fn import(
         &self,
         blocks: BTreeMap<u32, StoredBlock>,
@@ -88,20 +92,20 @@ impl Rest<'_> {
         let fetched: Vec<_> = futures::stream::iter(fetched).buffer_unordered(READS_MAX).try_collect().await?;
         let mut lost: BTreeMap<u32, ()> = fetched.into_iter().flatten().collect();
         for left in &self.sources {
-            // What one does not tell any more another may; members are told again in any case.
+            // Ignore failures: another source may list the deletes, and the SCM sends them to the members again anyway.
             deleted.extend(left.source.deleted().await.unwrap_or_default());
         }
         leave_out(&mut lost, &deleted);
         self.copier.delete(self.sources[0].source.container, &deleted).await?;
-        let unknown = || (!is_complete).then(|| "those that it was copied from may have lost blocks".to_owned());
+        let unknown = || (!is_complete).then(|| "all source replicas may have lost blocks".to_owned());
         Ok(flaw(&lost.into_keys().collect::<Vec<_>>()).or_else(unknown))
     }
 
-    /// Reads a block and stores it; false where nobody has all of it.
+    /// Reads a block and stores it locally. Returns `false` if the sources together do not have all of it.
     async fn fetch(&self, stored: StoredBlock) -> Result<bool> {
         let (count, first) = (self.sources.len(), stored.block.local() as usize);
         let mut incoming = Incoming::new(self.copier, stored);
-        // Who does not have what comes next.
+        // Marks the sources that lack the next bytes of the block.
         let mut lacks = vec![false; count];
         loop {
             let in_turn = (0..count).map(|n| (first + n) % count);
@@ -125,7 +129,12 @@ impl Rest<'_> {
                 }
                 Some(error) => {
                     left.away_since.lock().get_or_insert_with(|| {
-                        tracing::warn!(container = %left.source.container, source = %left.source.target, %error, "what is left of a replica is waited for");
+                        tracing::warn!(
+                            container = %left.source.container,
+                            source = %left.source.target,
+                            %error,
+                            "waiting for an unreachable source to salvage a replica"
+                        );
                         Instant::now()
                     });
                     tokio::time::sleep(REST).await;

@@ -1,4 +1,4 @@
-//! What another datanode has of a container.
+//! Lists and reads the blocks of a container on another datanode.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,19 +17,19 @@ use tokio::time::Instant;
 use super::Copier;
 use crate::store::{BlockPage, LocalRange, StoredBlock};
 
-/// Blocks in a page of its list; it gives no more than fit into an answer.
+/// Number of blocks requested per page of a listing. The source returns fewer if they do not fit into a response.
 pub(super) const PAGE: u32 = 4096;
-/// One that gives nothing for so long is given up.
+/// A request to another datanode fails if there is no response within this time.
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 pub(super) const TOKEN_LIFE_MS: u64 = 3_600_000;
 
-/// Where a copy comes from.
+/// A container's replica on another datanode.
 #[derive(Clone)]
 pub(super) struct Source<'a> {
     pub copier: &'a Copier,
     pub container: ContainerId,
     pub target: Target,
-    /// For a copy; a client that waits has no pace to keep.
+    /// Whether reads are subject to the replication bandwidth limit. Reads for a waiting client are not.
     pub background: bool,
 }
 
@@ -38,17 +38,17 @@ impl Source<'_> {
         self.copier.data.connection(&self.target, Lane::Bulk, Instant::now() + PATIENCE).await
     }
 
-    /// A page of its blocks, from local number `first` on.
+    /// Lists one page of blocks, starting at local ID `first`.
     pub async fn list(&self, first: u32) -> Result<BlockPage> {
         let list = ListBlocks { container: self.container.get(), first, limit: PAGE, token: Some(self.token()) };
         let request = Request { request_id: "copy".into(), op: Some(request::Op::ListBlocks(list)) };
         let (answer, _) = self.connection().await?.call(&request, Bytes::new(), Instant::now() + PATIENCE).await?;
         let Some(response::Op::BlockList(list)) = answer.op else {
-            return Err(Error::internal("the answer to ListBlocks is another's"));
+            return Err(Error::internal("unexpected response to ListBlocks"));
         };
         let block = |stored: ozone_proto::datanode::v1::StoredBlock| {
             let block = self.container.block(stored.local);
-            let block = block.ok_or_else(|| Error::invalid(format!("local number {}", stored.local)))?;
+            let block = block.ok_or_else(|| Error::invalid(format!("invalid local block ID {}", stored.local)))?;
             Ok(StoredBlock { block, epoch: stored.epoch, length: stored.length, crc32c: stored.crc32c })
         };
         Ok(BlockPage {
@@ -69,7 +69,7 @@ impl Source<'_> {
         Ok(())
     }
 
-    /// All pages as one.
+    /// Lists all blocks and deleted ranges as a single page.
     pub async fn list_all(&self) -> Result<BlockPage> {
         let mut all = BlockPage::default();
         self.each_page(|page| {
@@ -81,14 +81,14 @@ impl Source<'_> {
         Ok(all)
     }
 
-    /// What was deleted of the container there.
+    /// Returns all deleted ranges of the source replica.
     pub async fn deleted(&self) -> Result<Vec<LocalRange>> {
         let mut deleted = Vec::new();
         self.each_page(|page| deleted.extend(page.deleted)).await?;
         Ok(deleted)
     }
 
-    /// Good for reading the whole container.
+    /// Creates a token for reading the whole container.
     fn token(&self) -> Token {
         let claims = Claims {
             operations: Operations::READ,
@@ -102,7 +102,7 @@ impl Source<'_> {
         Token::from_claims(&claims, &self.copier.key.sign(&claims))
     }
 
-    /// Begins to read bytes of a block.
+    /// Starts to read a range of a block.
     pub async fn begin(&self, stored: &StoredBlock, offset: u32, length: u32) -> Result<Pieces<'_>> {
         let read = ReadBlock {
             block: stored.block.get(),
@@ -122,7 +122,7 @@ impl Source<'_> {
         Ok(Pieces { source: self, block: stored.block, connection, stream })
     }
 
-    /// Reads bytes of a block.
+    /// Reads a range of a block into memory.
     pub async fn read(&self, stored: &StoredBlock, offset: u32, length: u32) -> Result<Bytes> {
         let wanted = u64::from(offset)..u64::from(offset) + u64::from(length);
         let (mut pieces, mut read, mut end) =
@@ -138,28 +138,28 @@ impl Source<'_> {
             read.extend_from_slice(&piece.data[from..to]);
         }
         if read.len() != length as usize {
-            let text = format!("block {}: {} gave {} of {length} bytes", stored.block, self.target, read.len());
+            let text = format!("block {}: {} returned {} of {length} bytes", stored.block, self.target, read.len());
             return Err(Error::internal(text));
         }
         Ok(read.freeze())
     }
 }
 
-/// Judges blocks that a source listed, and did not have when they were asked for: it may only be that they were deleted since.
+/// Checks that every block that a source listed but could not return has been deleted since.
 ///
 /// # Errors
-/// `BlockNotFound`: the source itself goes, or lost them.
+/// `BlockNotFound` if a block has no tombstone: the source replica is being removed, or has lost the block.
 pub(super) fn check_gone(container: ContainerId, gone: &[u32], deleted: &[LocalRange]) -> Result<()> {
     match gone.iter().find(|local| !deleted.iter().any(|range| range.contains(**local))) {
         None => Ok(()),
         Some(local) => {
-            let text = format!("block {local} of container {container} was listed and is not there");
+            let text = format!("block {local} of container {container} was listed but not found on the source");
             Err(Error::new(ErrorCode::BlockNotFound, text))
         }
     }
 }
 
-/// What a read gives.
+/// The chunks that a read from a source returns.
 pub(super) struct Pieces<'a> {
     source: &'a Source<'a>,
     block: BlockId,
@@ -167,7 +167,7 @@ pub(super) struct Pieces<'a> {
     stream: ResponseStream,
 }
 
-/// Whole checksum windows of a block.
+/// A part of a block that consists of whole checksum windows.
 pub(super) struct Piece {
     pub offset: u64,
     pub crcs: Vec<u32>,
@@ -175,20 +175,23 @@ pub(super) struct Piece {
 }
 
 impl Pieces<'_> {
-    /// The next piece. Where it is damaged, the source is told; so it looks for what else is.
+    /// Receives and verifies the next chunk. Reports a corrupt chunk to the source, which then verifies its replica.
     pub async fn next(&mut self) -> Result<Piece> {
         let (source, block) = (self.source, self.block);
         let Some((answer, data)) = self.stream.next().await? else {
-            return Err(Error::internal(format!("block {block}: {} gave less than was asked", source.target)));
+            return Err(Error::internal(format!(
+                "block {block}: {} returned fewer bytes than requested",
+                source.target
+            )));
         };
         let Some(response::Op::ReadData(read)) = answer.op else {
-            return Err(Error::internal("the answer to ReadBlock is another's"));
+            return Err(Error::internal("unexpected response to ReadBlock"));
         };
         if first_mismatch(&data, &read.crcs).is_some() {
             let report = ReportCorrupt { block: block.get(), offset: read.offset, token: Some(source.token()) };
             let op = Some(request::Op::ReportCorrupt(report));
             self.connection.notify(&Request { request_id: "copy".into(), op });
-            let text = format!("block {block}: {} gave damaged bytes", source.target);
+            let text = format!("block {block}: checksum mismatch in the data from {}", source.target);
             return Err(Error::new(ErrorCode::Corrupt, text));
         }
         if source.background {

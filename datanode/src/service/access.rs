@@ -1,7 +1,7 @@
-//! Who may do what with a block: tokens.
+//! Authorizes block operations by their tokens.
 //!
-//! A check is one HMAC over 41 bytes, about 0.3 µs: less than remembering which were checked before would cost in
-//! memory and doubt. A block written in chunks is checked once, when it is opened.
+//! A check is one HMAC over 41 bytes and takes about 0.3 µs, so a cache of verified tokens would not be worth its
+//! memory and risk. A block written in chunks is checked once, when it is opened.
 
 use std::sync::Arc;
 
@@ -12,10 +12,10 @@ use ozone_common::token::{Claims, Operations, TokenKey};
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::common::v1::Token;
 
-/// LIMIT: nodes that a container may have.
+/// LIMIT: maximum number of member datanodes of a container.
 const MEMBERS_MAX: usize = 32;
 
-/// The check of tokens.
+/// Verifies block tokens and member lists.
 pub(crate) struct Access {
     key: TokenKey,
     clock: Arc<dyn Clock>,
@@ -23,33 +23,39 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    /// With the cluster's key.
+    /// Creates an authorizer with the cluster's token key.
     pub fn new(key: TokenKey, clock: Arc<dyn Clock>, datanode: DatanodeId) -> Self {
         Self { key, clock, datanode }
     }
 
-    /// Checks that `token` allows `operations` on `block` under `epoch` now.
+    /// Checks that `token` currently allows `operations` on `block` under `epoch`.
     ///
     /// # Errors
-    /// `InvalidToken`, saying what does not hold.
+    /// `InvalidToken`, with the reason in its message.
     pub fn check(&self, token: Option<&Token>, operations: Operations, block: BlockId, epoch: u32) -> Result<Claims> {
         let refuse = |why: &str| Error::new(ErrorCode::InvalidToken, format!("token for block {block}: {why}"));
-        let token = token.ok_or_else(|| refuse("there is none"))?;
+        let token = token.ok_or_else(|| refuse("missing from the request"))?;
         let claims = token.claims().map_err(|error| refuse(&error.message))?;
         self.key.check(&claims, &token.mac, operations, block, epoch, self.clock.now_ms())?;
         Ok(claims)
     }
 
-    /// Checks the members that a writer names for a container: they are recorded with its replica, and this datanode is one.
+    /// Checks a writer's list of a container's members, which is stored with the replica. It must include this
+    /// datanode.
     ///
     /// # Errors
     /// `InvalidArgument`.
     pub fn check_members(&self, members: &[Bytes]) -> Result<()> {
         if members.len() > MEMBERS_MAX || members.iter().any(|member| member.len() != 16) {
-            return Err(Error::invalid(format!("members: at most {MEMBERS_MAX} ids of 16 bytes are taken")));
+            return Err(Error::invalid(format!(
+                "invalid members: expected at most {MEMBERS_MAX} IDs of 16 bytes each"
+            )));
         }
         if !members.iter().any(|member| member[..] == self.datanode.as_bytes()[..]) {
-            return Err(Error::invalid(format!("members: datanode {} is not among them", self.datanode)));
+            return Err(Error::invalid(format!(
+                "invalid members: the list does not include datanode {}",
+                self.datanode
+            )));
         }
         Ok(())
     }

@@ -1,8 +1,8 @@
-//! The block transport's handler: requests to the store, the store's answers back.
+//! The handler of the block transport. It passes requests to the store and sends the store's results back.
 //!
-//! Nothing here waits. Writes are queued with the store, whose lanes answer from their own threads; reads are answered on
-//! the spot where the bytes are in the page cache. Payload is never copied: it goes to the store as the slice of the
-//! receive buffer it came in.
+//! Nothing here blocks. Writes are queued in the store, whose writer threads send the responses. Reads are served
+//! immediately if the bytes are in the page cache. A payload is never copied: the store gets a slice of the receive
+//! buffer.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -35,45 +35,45 @@ use crate::replication::Decoder;
 use crate::store::{self, Durability, NewReplica, Seal, Store, Writer};
 use crate::throttle::{BandwidthLimiter, Foreground, Kind};
 
-/// LIMIT: reads of one connection that hold a piece in memory at a time.
+/// LIMIT: maximum number of reads per connection that hold a chunk in memory at a time.
 pub(super) const READS_PER_CONNECTION: usize = 8;
 
-/// LIMIT: blocks in a page of a list, and deleted ranges.
+/// LIMIT: maximum number of blocks, and of deleted ranges, in one page of a listing.
 const LIST_MAX: usize = 1024;
-/// Bytes that one of each takes on the wire at most.
+/// Maximum encoded size of one listed block plus one deleted range.
 const LISTED_BYTES_MAX: usize = 25 + 14;
 
 const _: () = assert!(LIST_MAX * LISTED_BYTES_MAX + 1024 <= FRAME_HEADER_MAX);
 
-/// What all requests share.
+/// The state shared by all requests.
 pub(crate) struct DataService {
     pub(super) store: Arc<Store>,
     pub(super) access: Access,
     pub(super) decoder: Arc<Decoder>,
     pub(super) metrics: Arc<ServiceMetrics>,
-    /// Of what other datanodes copy from here.
+    /// Limits the bandwidth of replication reads by other datanodes.
     pub(super) pace: Arc<BandwidthLimiter>,
-    /// Reads that go on beside their connections; they hold the store open.
+    /// Reads that run outside their connection's task. They keep the store open.
     pub(super) tasks: TaskTracker,
     windows: Arc<Windows>,
     open_max: usize,
 }
 
-/// One client's connection.
+/// The state of one client connection.
 pub(crate) struct Connection {
     peer: PeerInfo,
     session: Session<OpenBlockWriter>,
     pub(super) reads: Arc<Semaphore>,
 }
 
-/// What writes a block that is open.
+/// The writer of an open block, with its flow control window.
 struct OpenBlockWriter {
     writer: Writer,
     window: Arc<Window>,
     _counted: Counted,
 }
 
-/// Counts a block as open while it is.
+/// Decrements the gauge of open blocks when it is dropped.
 struct Counted(Gauge);
 
 impl Drop for Counted {
@@ -83,7 +83,8 @@ impl Drop for Counted {
 }
 
 impl DataService {
-    /// Over an open store; its tasks are `tasks`. Other datanodes copy from here at `pace`, which follows what clients wait.
+    /// Creates the service, which spawns its tasks on `tasks`. `limiter` throttles replication reads by other
+    /// datanodes, and adapts to the waits that the service records in `client_latency`.
     pub fn new(
         store: Arc<Store>,
         access: Access,
@@ -134,7 +135,7 @@ impl DataHandler for DataService {
         if matches!(op, Op::PutSmall | Op::WriteChunk) {
             self.metrics.received_bytes.increment(payload.len() as u64);
         } else if !payload.is_empty() {
-            return answer.refuse(Error::invalid("a payload with an operation that takes none"));
+            return answer.refuse(Error::invalid("this operation does not accept a payload"));
         }
         match request.op {
             Some(request::Op::PutSmall(put)) => self.put_small(put, payload, answer),
@@ -156,18 +157,18 @@ impl DataHandler for DataService {
             }
             Some(request::Op::ListBlocks(list)) => {
                 let service = (self.store.clone(), self.check_list(&list));
-                // Reads the index, perhaps from the disk.
+                // Listing reads the index, which may block on the disk.
                 self.tasks.spawn_blocking(move || {
                     let (store, checked) = service;
                     answer.end(checked.and_then(|container| list_blocks(&store, container, &list)));
                 });
             }
-            None => answer.refuse(Error::new(ErrorCode::NotSupported, "the request names no operation known here")),
+            None => answer.refuse(Error::new(ErrorCode::NotSupported, "unknown operation")),
         }
     }
 
     fn close(&self, connection: Connection) {
-        // The store keeps what was appended: its writer may come back to seal it.
+        // The store keeps the appended data, because the writer may reconnect and seal the block.
         drop(connection.session.into_open());
     }
 }
@@ -189,13 +190,13 @@ impl DataService {
         self.access.check_members(&put.members)?;
         let length_max = claims.max_length.min(SMALL_BLOCK_MAX as u64);
         if length == 0 || length as u64 > length_max {
-            let text = format!("block {block} of {length} bytes; it may have 1 to {length_max}");
+            let text = format!("block {block} has {length} bytes; the length must be between 1 and {length_max}");
             return Err(Error::new(ErrorCode::TooLarge, text));
         }
         Ok((block, durability(put.durability)?))
     }
 
-    /// Gives the writer's credit.
+    /// Opens a block and returns the size of the writer's flow control window.
     fn open_block(&self, connection: &mut Connection, open: &OpenBlock) -> Result<u32> {
         let block = block_id(open.block)?;
         let claims = self.access.check(open.token.as_ref(), Operations::WRITE, block, open.epoch)?;
@@ -229,16 +230,16 @@ impl DataService {
 
     fn check_list(&self, list: &ListBlocks) -> Result<ContainerId> {
         let container = container_id(list.container)?;
-        let first = container.block(1).ok_or_else(|| Error::invalid("a container without blocks"))?;
+        let first = container.block(1).ok_or_else(|| Error::invalid("the container has no valid block IDs"))?;
         self.access.check(list.token.as_ref(), Operations::READ, first, u32::MAX)?;
         Ok(container)
     }
 
     fn report_corrupt(&self, report: &ReportCorrupt, request_id: &str) -> Result<()> {
         let block = block_id(report.block)?;
-        // Whoever may read it under some epoch may say that it is damaged.
+        // A read token for any epoch is enough to report the block as corrupt.
         self.access.check(report.token.as_ref(), Operations::READ, block, u32::MAX)?;
-        tracing::warn!(%block, offset = report.offset, request_id, "a reader reports damage; the block is checked");
+        tracing::warn!(%block, offset = report.offset, request_id, "a reader reported a corrupt block; verifying it");
         self.store.report_corrupt(block, report.offset);
         Ok(())
     }
@@ -267,7 +268,8 @@ fn write_chunk(connection: &mut Connection, chunk: WriteChunk, payload: Bytes, a
     match take_chunk(connection, &chunk, length) {
         Ok((open, in_flight)) => {
             open.writer.append(chunk.offset, chunk.crcs, payload, move |outcome| {
-                // ORDER: the writer may send its next chunk as soon as it has the acknowledgement.
+                // ORDER: release the window first, because the writer may send its next chunk as soon as it has the
+                // acknowledgment.
                 drop(in_flight);
                 answer.end(outcome.map(|()| done()));
             });
@@ -293,7 +295,8 @@ fn finish_block(connection: &mut Connection, finish: &FinishBlock, answer: Answe
     }
 }
 
-/// A block that is not open here was finished meanwhile or given up before: there is nothing to do.
+/// Abandons a block. Does nothing if the block is not open on this connection, because it was then already finished or
+/// abandoned.
 fn abandon_block(connection: &mut Connection, abandon: &AbandonBlock) -> Result<()> {
     if let Some(open) = connection.session.abandon(block_id(abandon.block)?) {
         open.writer.abandon();
@@ -303,10 +306,10 @@ fn abandon_block(connection: &mut Connection, abandon: &AbandonBlock) -> Result<
 
 fn durability(number: i32) -> Result<Durability> {
     match common::Durability::try_from(number) {
-        // Whoever does not say gets the stronger one.
+        // Default to the stronger guarantee.
         Ok(common::Durability::Disk | common::Durability::Unspecified) => Ok(Durability::Disk),
         Ok(common::Durability::Memory) => Ok(Durability::Memory),
-        Err(_) => Err(Error::invalid(format!("durability {number} is not known"))),
+        Err(_) => Err(Error::invalid(format!("unknown durability {number}"))),
     }
 }
 
@@ -333,7 +336,8 @@ fn done() -> Response {
     respond(response::Op::Done(Done {}))
 }
 
-/// A request's answer on its way: counted and logged when it is given, from whichever thread.
+/// A request that is waiting for its response. Any thread can complete it, which also updates the metrics and logs the
+/// request.
 pub(super) struct Answer {
     pub reply: Responder,
     op: Op,
@@ -345,7 +349,7 @@ pub(super) struct Answer {
 }
 
 impl Answer {
-    /// Ends without payload.
+    /// Completes the request with a response without payload, or with an error.
     pub fn end(self, outcome: Result<Response>) {
         match outcome {
             Ok(response) => self.finish(&response, Bytes::new()),
@@ -353,13 +357,14 @@ impl Answer {
         }
     }
 
-    /// Ends with success and payload.
+    /// Completes the request successfully, with a payload.
     pub fn finish(self, response: &Response, payload: impl Into<Placed>) {
         self.note(None);
         self.reply.finish(response, payload);
     }
 
-    /// Ends with an error. The audit trail keeps those about what the client may do, and writes that no sound client asks for.
+    /// Completes the request with an error. Authorization failures, and writes that no correct client would send, are
+    /// recorded in the audit log.
     pub fn refuse(self, error: Error) {
         self.note(Some(&error));
         if error.code == ErrorCode::InvalidToken {
@@ -406,12 +411,12 @@ impl Answer {
         }
         tracing::debug!(
             op = self.op.name(), block = %Hex(self.block), request_id = self.request_id,
-            elapsed_us = elapsed.as_micros() as u64, error = error.map(tracing::field::display), "request"
+            elapsed_us = elapsed.as_micros() as u64, error = error.map(tracing::field::display), "request completed"
         );
     }
 }
 
-/// A block id that may be none.
+/// Displays a raw block ID, in hexadecimal if it is invalid.
 struct Hex(u64);
 
 impl std::fmt::Display for Hex {

@@ -1,4 +1,4 @@
-//! What clients ask of this datanode: decoded, authorised, answered.
+//! The data service, which decodes, authorizes and serves client requests.
 
 pub(crate) mod access;
 pub(crate) mod data;

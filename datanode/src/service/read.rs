@@ -1,12 +1,14 @@
-//! Reads: on the spot where the bytes are in the page cache, else on a thread that may wait.
+//! Serves reads: immediately if the bytes are in the page cache, and otherwise on a blocking thread.
 //!
 //! ```text
-//!  handle ── first piece cached? ──▶ answered at once, no thread between
-//!    └── more pieces, not cached, or the connection's queue is full ──▶ a task: room ─▶ piece ─▶ send ─▶ …
+//!  handle ── first chunk cached? ──▶ sent immediately, without a thread switch
+//!    └── more chunks, not cached, or the send queue is full ──▶ a task: wait for queue space ─▶ read ─▶ send ─▶ …
 //! ```
-//! Where the client lent memory, pieces are read into that, and only their places are sent.
 //!
-//! LIMIT: a connection holds [`READS_PER_CONNECTION`](super::data::READS_PER_CONNECTION) pieces of 1 MiB beyond its queue at most.
+//! If the client has provided shared memory, chunks are read into it and only their locations are sent.
+//!
+//! LIMIT: besides its send queue, a connection holds at most
+//! [`READS_PER_CONNECTION`](super::data::READS_PER_CONNECTION) chunks of 1 MiB.
 
 use std::sync::Arc;
 
@@ -23,22 +25,23 @@ use crate::metrics::ServiceMetrics;
 use crate::store::{Piece, Read, ReadPlan};
 use crate::throttle::{BandwidthLimiter, Kind};
 
-/// LIMIT: pieces that a client's read gets in one turn at the disk: each change of threads costs as much as a piece.
+/// LIMIT: maximum number of chunks that a client's read gets per disk permit. Reading several at once saves thread
+/// switches, each of which costs as much as reading a chunk.
 const PIECES_PER_TURN: u32 = 4;
 
-/// What the rest of a read needs.
+/// A read that continues in its own task.
 struct Rest {
     plan: ReadPlan,
     answer: Answer,
-    /// Of its connection.
+    /// The connection's permits for reads that hold a chunk in memory.
     reads: Arc<Semaphore>,
     metrics: Arc<ServiceMetrics>,
-    /// Of a copy; clients have none.
+    /// The bandwidth limit of a replication read. Client reads have none.
     pace: Option<Arc<BandwidthLimiter>>,
 }
 
 impl DataService {
-    /// Answers a read, or begins to.
+    /// Serves a read, or starts a task that does.
     pub(super) fn read_block(&self, connection: &Connection, read: &ReadBlock, mut answer: Answer) {
         if read.decode {
             return self.decode_block(read.clone(), answer);
@@ -68,11 +71,11 @@ impl DataService {
             metrics: self.metrics.clone(),
             pace: read.background.then(|| self.pace.clone()),
         };
-        // Ends with its last piece, or when the connection is gone: `room` returns then.
+        // The task ends after the last chunk, or when the connection closes, which also ends its wait for queue space.
         self.tasks.spawn(rest.run());
     }
 
-    /// Has a small block computed that is on another datanode.
+    /// Serves a degraded read: reconstructs a packed block that is stored on another datanode.
     fn decode_block(&self, read: ReadBlock, answer: Answer) {
         let check = || {
             let block = block_id(read.block)?;
@@ -98,7 +101,7 @@ impl DataService {
 impl Rest {
     async fn run(mut self) {
         loop {
-            let turn = self.reads.clone().acquire_owned().await.expect("nobody closes this semaphore");
+            let turn = self.reads.clone().acquire_owned().await.expect("the semaphore is never closed");
             self.answer.reply.room().await;
             if self.answer.reply.is_closed() {
                 return;
@@ -110,7 +113,7 @@ impl Rest {
                         self = rest;
                         piece
                     }
-                    // The task that waited is gone, and with it the answer, which then says so by itself.
+                    // The blocking task failed and dropped the responder, which sends an error to the client by itself.
                     Err(_) => return,
                 },
                 Err(error) => Err(error),
@@ -127,7 +130,7 @@ impl Rest {
         }
     }
 
-    /// Reads pieces on a thread that may wait, and sends all but the last of them from there.
+    /// Reads chunks on a blocking thread. Sends all but the last one from that thread, and returns the last one.
     async fn wait_for_disk(mut self) -> Result<(Self, Result<Piece>), tokio::task::JoinError> {
         self.metrics.uncached_reads.increment(1);
         let mut began = Instant::now();

@@ -1,8 +1,8 @@
 //! Flow control for blocks that are written in chunks.
 //!
 //! A window is the number of bytes that one writer may have unacknowledged. It reserves nothing, so an open block whose
-//! writer is slow or silent costs no memory. Only chunks on their way into the store count against the datanode's
-//! budget. While the budget is used up, connections with open blocks are not read; no chunk is refused for that reason.
+//! writer is slow or idle costs no memory. Only chunks in flight to the store count against the datanode's budget.
+//! While the budget is used up, connections with open blocks are not read; no chunk is refused for that reason.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,16 +12,16 @@ use std::task::{Context, Poll, Waker};
 use ozone_common::{Error, ErrorCode, Result};
 use parking_lot::Mutex;
 
-/// The largest window: it keeps a disk busy while acknowledgements travel.
+/// The largest window. It keeps a disk busy while acknowledgments are in transit.
 const WINDOW_MAX: usize = 4 << 20;
 /// The smallest window: one chunk.
 const WINDOW_MIN: usize = 1 << 20;
-/// A new window is this fraction of the unused budget.
+/// A new window gets the unused budget divided by this number.
 const SHARE: usize = 64;
-/// LIMIT: open blocks of all connections, at less than 1 KiB each.
+/// LIMIT: maximum number of open blocks across all connections. Each takes less than 1 KiB.
 const OPEN_MAX: usize = 1 << 17;
 
-/// The budget of all writers.
+/// The memory budget shared by all writers.
 pub(crate) struct Windows {
     total: usize,
     open: AtomicUsize,
@@ -38,7 +38,7 @@ pub(crate) struct Window {
     in_flight: AtomicUsize,
 }
 
-/// A chunk on its way into the store. It counts until this is dropped.
+/// A chunk in flight to the store. It counts against the window and the budget until this value is dropped.
 pub(crate) struct InFlight {
     window: Arc<Window>,
     length: usize,
@@ -105,7 +105,7 @@ impl Window {
         let chunk = InFlight { window: self.clone(), length };
         if before > 0 && before + length > self.bytes {
             let text =
-                format!("{before} bytes are on their way; with {length} more the window of {} is exceeded", self.bytes);
+                format!("a chunk of {length} bytes exceeds the window of {} bytes: {before} are in flight", self.bytes);
             return Err(Error::new(ErrorCode::Overloaded, text));
         }
         Ok(chunk)

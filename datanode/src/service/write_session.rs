@@ -1,14 +1,18 @@
-//! The blocks that one connection has open, and the order of their chunks. Pure.
+//! Tracks the blocks that one connection has open, and the order of their chunks. Does no I/O.
 //!
 //! ```text
 //!   open ──▶ chunk at 0 ──▶ chunk at the end so far … ──▶ finish at the length sent
 //!     └──────────┴─────────────────┴──▶ abandoned, or the connection ends
 //! ```
-//! Invariants: a block has one writer, the connection that opened it; its chunks leave no gap and none overlaps; only the
-//! last may end within a checksum window; a block never exceeds its token's length; open blocks are bounded.
 //!
-//! A chunk is judged when it arrives, while those before it may still be on their way to the disk. So the store judges
-//! again by what it holds: a chunk after one that failed does not continue there.
+//! Invariants:
+//! - A block has one writer: the connection that opened it.
+//! - Its chunks have no gaps and do not overlap, and only the last one may end within a checksum window.
+//! - A block never exceeds the length that its token allows.
+//! - The number of open blocks is limited.
+//!
+//! A chunk is validated when it arrives, while earlier chunks may still be in flight to the disk. The store therefore
+//! validates it again against the stored data, and rejects a chunk that follows a failed one.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -17,21 +21,21 @@ use ozone_common::id::BlockId;
 use ozone_common::limits::{BLOCK_LENGTH_MAX, BYTES_PER_CHECKSUM};
 use ozone_common::{Error, ErrorCode, Result};
 
-/// A block open on this connection; `W` is what the store writes it with.
+/// A block that is open on this connection. `W` is the store's writer for it.
 struct Open<W> {
     writer: W,
     length: u64,
     length_max: u64,
 }
 
-/// All blocks open on a connection.
+/// All blocks that are open on a connection.
 pub(crate) struct Session<W> {
     open: BTreeMap<BlockId, Open<W>>,
     open_max: usize,
 }
 
 impl<W> Session<W> {
-    /// Of a fresh connection.
+    /// Creates the session of a new connection.
     pub fn new(open_max: usize) -> Self {
         Self { open: BTreeMap::new(), open_max }
     }
@@ -41,15 +45,15 @@ impl<W> Session<W> {
         self.open.is_empty()
     }
 
-    /// Whether `block` may be opened: asked before the store is.
+    /// Checks that `block` may be opened. Call it before opening the block in the store.
     ///
     /// # Errors
-    /// `InvalidBlock` where it is open here already, `Overloaded` where too many are.
+    /// `InvalidBlock` if the block is already open on this connection. `Overloaded` if too many blocks are open.
     pub fn may_open(&self, block: BlockId) -> Result<()> {
         if self.open.contains_key(&block) {
             return Err(Error::new(
                 ErrorCode::InvalidBlock,
-                format!("block {block} is open on this connection already"),
+                format!("block {block} is already open on this connection"),
             ));
         }
         if self.open.len() >= self.open_max {
@@ -59,58 +63,63 @@ impl<W> Session<W> {
         Ok(())
     }
 
-    /// `block` was opened in the store.
+    /// Registers a block that was opened in the store.
     pub fn opened(&mut self, block: BlockId, length_max: u64, writer: W) {
         let length_max = length_max.min(BLOCK_LENGTH_MAX);
         self.open.insert(block, Open { writer, length: 0, length_max });
     }
 
-    /// Takes a chunk of `length` bytes at `offset`, and gives what to write it with.
+    /// Accepts a chunk of `length` bytes at `offset`, and returns the block's writer.
     ///
     /// # Errors
-    /// `BlockNotFound`: not open here. `OutOfOrder`: not where the block ends. `InvalidArgument`: no bytes. `TooLarge`: beyond the token's length.
+    /// `BlockNotFound` if the block is not open on this connection. `OutOfOrder` if the chunk does not continue the
+    /// block. `InvalidArgument` if it is empty. `TooLarge` if it exceeds the length that the token allows.
     pub fn chunk(&mut self, block: BlockId, offset: u64, length: usize) -> Result<&mut W> {
         let open = self.open.get_mut(&block).ok_or_else(|| not_open(block))?;
         let refuse = |code, text: String| Err(Error::new(code, format!("block {block}: {text}")));
         if offset != open.length {
-            return refuse(ErrorCode::OutOfOrder, format!("a chunk at {offset} where it ends at {}", open.length));
+            return refuse(ErrorCode::OutOfOrder, format!("got a chunk at offset {offset}, expected {}", open.length));
         }
         if !open.length.is_multiple_of(BYTES_PER_CHECKSUM as u64) {
-            return refuse(ErrorCode::OutOfOrder, "a chunk after one that ended within a checksum window".to_owned());
+            return refuse(ErrorCode::OutOfOrder, "the previous chunk ended within a checksum window".to_owned());
         }
         if length == 0 {
-            return refuse(ErrorCode::InvalidArgument, "a chunk without bytes".to_owned());
+            return refuse(ErrorCode::InvalidArgument, "the chunk is empty".to_owned());
         }
         let end = offset.saturating_add(length as u64);
         if end > open.length_max {
-            return refuse(ErrorCode::TooLarge, format!("{end} bytes; it may have {}", open.length_max));
+            return refuse(
+                ErrorCode::TooLarge,
+                format!("length {end} exceeds the maximum of {} bytes", open.length_max),
+            );
         }
         open.length = end;
         Ok(&mut open.writer)
     }
 
-    /// Ends a block at `length`. It is no longer open then.
+    /// Finishes a block at `length`, removes it from the session and returns its writer.
     ///
     /// # Errors
-    /// `BlockNotFound`: not open here. `OutOfOrder`: another length than was sent; it stays open.
+    /// `BlockNotFound` if the block is not open on this connection. `OutOfOrder` if `length` differs from the number of
+    /// bytes sent; the block then stays open.
     pub fn finish(&mut self, block: BlockId, length: u64) -> Result<W> {
         match self.open.entry(block) {
             Entry::Vacant(_) => Err(not_open(block)),
             Entry::Occupied(open) if open.get().length != length => {
                 let sent = open.get().length;
-                let text = format!("block {block} cannot end at {length}: {sent} bytes of it were sent");
+                let text = format!("cannot finish block {block} at length {length}: {sent} bytes were sent");
                 Err(Error::new(ErrorCode::OutOfOrder, text))
             }
             Entry::Occupied(open) => Ok(open.remove().writer),
         }
     }
 
-    /// Gives a block up; `None` where it is not open here.
+    /// Abandons a block and returns its writer, or `None` if the block is not open on this connection.
     pub fn abandon(&mut self, block: BlockId) -> Option<W> {
         self.open.remove(&block).map(|open| open.writer)
     }
 
-    /// All that are open, at the connection's end.
+    /// Returns the writers of all blocks that are still open when the connection ends.
     pub fn into_open(self) -> impl Iterator<Item = W> {
         self.open.into_values().map(|open| open.writer)
     }
@@ -170,7 +179,7 @@ mod tests {
     }
 
     proptest! {
-        /// Against the simplest model: whatever is taken is exactly what a vector of bytes would have taken by appending.
+        /// The session accepts exactly the chunks that a simple append-only model accepts.
         #[test]
         fn what_is_taken_has_no_gap(chunks in prop::collection::vec((0..5_u64, 0..3_u64, 0..2_usize), 0..60)) {
             let mut session = Session::new(1);

@@ -1,10 +1,14 @@
-//! Whether clients wait longer for this node than they do when nothing is copied: repair then goes at half its pace.
+//! Detects whether replication makes clients wait longer than usual for this datanode. Replication then runs at half
+//! speed.
 //!
 //! ```text
-//!  [`COUNT_MIN`] waits or more, over a second at least ─▶ their 99th percentile ─┬─ nothing was copied meanwhile ─▶ one of the last [`USUAL_MAX`]
-//!                                                                                └─ something was ─▶ more than twice the median of these?
+//!  sample of waits ─▶ 99th percentile ─┬─ no replication meanwhile ─▶ added to the baseline
+//!                                      └─ replication ran ─▶ slow if more than twice the baseline's median
 //! ```
-//! Each [`Kind`] of wait is judged by itself, so that more reads beside writes change nothing.
+//!
+//! A sample has at least [`SAMPLE_COUNT_MIN`] waits and spans at least a second. The baseline keeps the last
+//! [`BASELINE_MAX`] percentiles. Each [`WaitKind`] is evaluated separately, so that a change in the mix of reads and
+//! writes has no effect.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,29 +16,29 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Waits that are judged together: so many, over so much time.
+/// A sample is evaluated once it has this many waits and spans [`SAMPLE_DURATION_MIN`].
 const COUNT_MIN: u32 = 100;
 const TIME_MIN: Duration = Duration::from_secs(1);
-/// A judgement holds for so long at most: clients may have gone.
+/// A slow result expires after this time, because the clients may have stopped.
 const HOLDS: Duration = Duration::from_secs(10);
-/// Percentiles without copies that are remembered.
+/// Maximum number of percentiles in the baseline, which is measured without replication.
 const USUAL_MAX: usize = 60;
-/// Classes of time, [`PER_OCTAVE`] from any time to its double, from 1 µs to half a minute.
+/// Number of histogram buckets. They cover 1 µs to about 30 s, with [`BUCKETS_PER_DOUBLING`] for each factor of two.
 const CLASSES: usize = 25 * PER_OCTAVE;
 const PER_OCTAVE: usize = 4;
 
-/// What a client waits for: each takes one disk access of 1 MiB at most.
+/// The operation that a client waits for. Each needs one disk access of at most 1 MiB.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Kind {
-    /// A small block is durable.
+    /// Making a small block durable.
     Put,
-    /// A chunk of a large one is on the disk.
+    /// Writing a chunk of a large block.
     Chunk,
-    /// A piece was read that was not in memory.
+    /// Reading a chunk that is not in the page cache.
     Read,
 }
 
-/// See the module.
+/// Compares client latency during replication with the latency without it.
 #[derive(Debug)]
 pub(crate) struct Foreground {
     kinds: [Mutex<Waits>; 3],
@@ -51,7 +55,7 @@ struct Waits {
 }
 
 impl Foreground {
-    /// Of a datanode that starts `now`.
+    /// Creates a tracker whose first sample starts at `now`.
     pub fn new(now: Instant) -> Self {
         let waits = || {
             let (classes, usual) = ([0; CLASSES], VecDeque::new());
@@ -60,9 +64,9 @@ impl Foreground {
         Self { kinds: [waits(), waits(), waits()], copied_at: Mutex::new(None) }
     }
 
-    /// A client waited from `since` until `now`.
+    /// Records that a client waited from `since` until `now`.
     pub fn waited(&self, kind: Kind, since: Instant, now: Instant) {
-        // Where two end at the same moment one tells enough.
+        // Skip the measurement if another thread holds the lock. One of two simultaneous waits is enough.
         let Some(mut waits) = self.kinds[kind as usize].try_lock() else { return };
         waits.classes[class(now - since)] += 1;
         waits.count += 1;
@@ -72,12 +76,12 @@ impl Foreground {
         }
     }
 
-    /// Bytes are being copied.
+    /// Records that replication is transferring data.
     pub fn copied(&self, now: Instant) {
         *self.copied_at.lock() = Some(now);
     }
 
-    /// Whether copies are to leave clients more room.
+    /// Returns whether replication is currently slowing clients down.
     pub fn is_slow(&self, now: Instant) -> bool {
         self.kinds.iter().any(|waits| waits.lock().slow_at.is_some_and(|at| now - at < HOLDS))
     }
@@ -110,7 +114,7 @@ impl Waits {
     }
 }
 
-/// Class of a time: its highest bit, and the two after it.
+/// Returns the histogram bucket of a duration, from the highest bit of its microseconds and the next two bits.
 fn class(time: Duration) -> usize {
     let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX).max(1);
     let octave = micros.ilog2() as usize;
@@ -139,7 +143,7 @@ mod tests {
     fn copies_give_way_to_clients_that_wait_longer_than_usual() {
         let mut now = Instant::now();
         let foreground = Foreground::new(now);
-        // Two seconds of a client whose every fiftieth wait takes `slowest` milliseconds.
+        // Simulates two seconds of a client for which every fiftieth wait takes `slowest` milliseconds.
         let mut is_slow = |kind, slowest, copies: bool| {
             for number in 1..=400 {
                 now += Duration::from_millis(5);
@@ -152,13 +156,13 @@ mod tests {
             foreground.is_slow(now)
         };
         assert!(!is_slow(Kind::Put, 10, false));
-        assert!(!is_slow(Kind::Chunk, 40, false), "so long it takes without copies");
+        assert!(!is_slow(Kind::Chunk, 40, false), "this sets the baseline");
         assert!(!is_slow(Kind::Put, 15, true), "less than twice as long");
-        assert!(!is_slow(Kind::Chunk, 40, true), "so long it took before");
-        assert!(!is_slow(Kind::Read, 40, true), "nobody knows how long it took before");
+        assert!(!is_slow(Kind::Chunk, 40, true), "equal to the baseline");
+        assert!(!is_slow(Kind::Read, 40, true), "reads have no baseline");
         assert!(is_slow(Kind::Put, 40, true));
-        assert!(!is_slow(Kind::Put, 10, true), "they are served well again");
+        assert!(!is_slow(Kind::Put, 10, true), "latency is back to normal");
         assert!(is_slow(Kind::Put, 40, true));
-        assert!(!foreground.is_slow(now + HOLDS), "they may be gone");
+        assert!(!foreground.is_slow(now + HOLDS), "the result expires");
     }
 }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::client_latency::Foreground;
 
-/// A thread pauses only once it owes at least this much time.
+/// A thread pauses only once its accumulated delay reaches this length.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 
 /// Gives each transfer a time slot in proportion to its size. Slots do not overlap.
@@ -32,7 +32,7 @@ impl BandwidthLimiter {
         Self { bytes_per_second, foreground: None, free_at: Mutex::new(now), paused_until: now }
     }
 
-    /// Makes [`Self::acquire`] halve the rate while `foreground` reports that clients are slowed down.
+    /// Makes [`Self::acquire`] halve the rate while `client_latency` reports that clients are slowed down.
     pub(crate) fn yielding_to(self, foreground: Arc<Foreground>) -> Self {
         Self { foreground: Some(foreground), ..self }
     }

@@ -12,18 +12,18 @@ use ozone_common::media::Media;
 
 pub use report::{Changes, CorruptBlock, ReplicaReport, ReplicaState, VolumeReport};
 
-/// One folder, usually one disk, that replicas are kept in.
+/// A directory in which replicas are stored, usually a whole disk.
 #[derive(Clone, Debug)]
 pub struct VolumeConfig {
-    /// The folder; made where it is absent.
+    /// The directory. It is created if it does not exist.
     pub path: PathBuf,
-    /// What it is on, where the kernel need not be asked.
+    /// The media type, or `None` to query the kernel.
     pub media: Option<Media>,
-    /// Bytes of the file system that new data leaves free, for the index, deletes and whoever else is there.
+    /// Bytes of the file system that new data must leave free, for the index, for deletes and for other programs.
     pub reserved_bytes: u64,
 }
 
-/// Who the store belongs to; folders of another cluster or datanode are refused.
+/// The owner of a store. Directories that belong to another cluster or datanode are rejected.
 #[derive(Clone, Copy, Debug)]
 pub struct Owner {
     /// The cluster.
@@ -32,25 +32,26 @@ pub struct Owner {
     pub datanode: DatanodeId,
 }
 
-/// What a caller may tune.
+/// Tuning options of the store.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// How long blocks that were neither finished nor sealed keep a closing replica from being CLOSED, milliseconds since they last grew.
-    /// At least as long as a writer needs to have a lost member recorded and to seal the survivors.
+    /// How long a closing replica waits for a block that is neither finished nor sealed, in milliseconds since its last
+    /// append. It must be long enough for a writer to report a failed member and seal the surviving replicas.
     pub seal_grace_ms: u64,
-    /// Bytes that may wait in each of the two lanes of a volume.
+    /// Maximum number of bytes queued for each of a volume's two writer threads.
     pub lane_queue_bytes: usize,
-    /// A volume is taken out of use once a write or read of it has gone on for so long.
+    /// A volume is taken out of use if a read or write takes this long.
     pub disk_timeout: Duration,
-    /// Bytes a second of each volume that are read to find damage; 0 = none.
+    /// Bytes per second that the scanner reads from each volume to detect corruption. 0 disables the scanner.
     pub scan_bandwidth: u64,
-    /// From the begin of one such round to that of the next, at least.
+    /// Minimum time between the starts of two data scans.
     pub scan_interval_ms: u64,
-    /// The same of rounds in which only manifests, records' headers and the index are compared.
+    /// Minimum time between the starts of two metadata scans, which compare only manifests, record headers and the
+    /// index.
     pub metadata_scan_interval_ms: u64,
-    /// Bytes a second that are copied from fuller to emptier volumes, and read back; 0 = none.
+    /// Bytes per second that the disk balancer copies between volumes and reads back. 0 disables the balancer.
     pub balancer_bandwidth: u64,
-    /// How much fuller or emptier than all together a volume may be, as a part of it.
+    /// How far a volume's utilization may differ from the overall utilization, as a fraction of its capacity.
     pub balancer_threshold: f64,
 }
 
@@ -69,76 +70,77 @@ impl Default for Options {
     }
 }
 
-/// When an answer is given.
+/// When a write is acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Durability {
-    /// After fdatasync.
+    /// After `fdatasync`.
     Disk,
-    /// Once it is in the page cache.
+    /// Once the data is in the page cache.
     Memory,
 }
 
-/// What a replica is made with.
+/// The settings with which a replica is created.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct NewReplica<'a> {
-    /// Datanodes of the container under the writer's epoch, 16 bytes each; recorded.
+    /// The container's member datanodes under the writer's epoch, as 16-byte IDs. They are stored with the replica.
     pub members: &'a [Bytes],
-    /// What it is to lie on, where there is such a volume with room.
+    /// The preferred media type. It is used if such a volume has free space.
     pub media: Option<Media>,
 }
 
-/// What [`Store::seal`](crate::store::Store::seal) is asked.
+/// The arguments of [`Store::seal`](crate::store::Store::seal).
 #[derive(Clone, Copy, Debug)]
 pub struct Seal {
-    /// Which block.
+    /// The block to seal.
     pub block: BlockId,
-    /// No append or put below this epoch from now on.
+    /// Appends and puts under a lower epoch are rejected from now on.
     pub epoch: u32,
-    /// The length that the block ends with; `None` promises and asks how long it is.
+    /// The block's final length. `None` only promises the epoch and queries the current length.
     pub length: Option<u64>,
 }
 
-/// What [`Store::read`](crate::store::Store::read) is asked.
+/// The arguments of [`Store::read`](crate::store::Store::read).
 #[derive(Clone, Copy, Debug)]
 pub struct Read {
-    /// Which block.
+    /// The block to read.
     pub block: BlockId,
-    /// The epoch it was committed under: a replica that has it under a lower one refuses.
+    /// The epoch under which the block was committed. The read fails if the stored block has a lower epoch.
     pub epoch: u32,
-    /// Its committed length: a replica that holds less refuses.
+    /// The block's committed length. The read fails if the stored block is shorter.
     pub block_length: u64,
-    /// First byte wanted.
+    /// Offset of the first byte to read.
     pub offset: u64,
-    /// Bytes wanted, at least 1, ending within the block.
+    /// Number of bytes to read, at least 1. The range must end within the block.
     pub length: u64,
-    /// The shard that is meant, from 1; 0 = a whole copy, or whatever is here.
+    /// The expected shard number, counted from 1. 0 accepts a full replica or any shard.
     pub shard: u32,
 }
 
-/// A piece of a read: whole checksum windows of the block (the last may end with it), so it may begin before what was asked and end after.
+/// A chunk of a read. It consists of whole checksum windows, of which the block's last may be shorter, so it can extend
+/// beyond the requested range on both sides.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Piece {
-    /// Where in the block it begins.
+    /// The chunk's offset in the block.
     pub offset: u64,
-    /// CRC32C of each window, as the writer gave them. Not verified here: the reader does.
+    /// CRC32C of each window, as the writer computed it. The reader verifies the checksums; the store does not.
     pub crcs: Vec<u32>,
     /// The bytes, at most 1 MiB.
     pub data: Placed,
-    /// Whether it is the last.
+    /// Whether this is the last chunk of the read.
     pub last: bool,
 }
 
-/// Blocks of a container, by local number.
+/// A range of local block IDs within a container.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LocalRange {
-    /// The first.
+    /// The first local ID.
     pub first: u32,
-    /// How many, at least 1.
+    /// The number of IDs, at least 1.
     pub count: u32,
 }
 
 impl LocalRange {
-    /// Whether a block is among them.
+    /// Returns whether the range contains the local ID.
     pub fn contains(&self, local: u32) -> bool {
         local.checked_sub(self.first).is_some_and(|at| at < self.count)
     }

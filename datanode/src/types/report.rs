@@ -1,4 +1,4 @@
-//! What a store tells of itself.
+//! The store's reports about its replicas and disk volumes.
 
 use std::path::PathBuf;
 
@@ -8,38 +8,39 @@ use ozone_common::media::Media;
 /// State of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReplicaState {
-    /// Takes blocks.
+    /// Accepts new blocks.
     Open,
-    /// Takes no new blocks; open ones may be finished or sealed.
+    /// Accepts no new blocks. Open blocks can still be finished or sealed.
     Closing,
-    /// Takes nothing but deletes, and seals that raise the epoch of a block it has; durable.
+    /// Durably closed. Accepts only deletes, and seals that raise the epoch of an existing block.
     Closed,
-    /// Something of it is damaged or lost; what is left can be read.
+    /// Some data is corrupt or lost. The rest can still be read.
     Unhealthy,
-    /// Gone, or on a failed volume.
+    /// Removed, or on a failed volume.
     Deleted,
 }
 
 /// A replica as reported to the SCM.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaReport {
-    /// Of which container.
+    /// The replica's container.
     pub container: ContainerId,
-    /// Its state.
+    /// The replica's state.
     pub state: ReplicaState,
-    /// The highest epoch it was told.
+    /// The highest epoch that the replica has seen.
     pub epoch: u32,
-    /// Bytes of live blocks.
+    /// Total size of the live blocks.
     pub used_bytes: u64,
-    /// Live blocks.
+    /// Number of live blocks.
     pub block_count: u64,
-    /// The highest delete transaction it carried out.
+    /// The highest delete transaction that the replica has applied.
     pub delete_sequence: u64,
-    /// Digest of blocks and tombstones, once CLOSED.
+    /// Digest of the blocks and tombstones, once the replica is CLOSED.
     pub digest: Option<[u8; 32]>,
-    /// Place of this node among the members that it was made with, from 1: the shard that it is, where there are any. 0 = not known.
+    /// This datanode's position in the replica's member list, counted from 1, or 0 if it is unknown. For an
+    /// erasure-coded container this is the shard number.
     pub place: u32,
-    /// Block ids that have a tombstone.
+    /// Number of block IDs that have a tombstone.
     pub deleted_count: u64,
     /// Sum of hashes of the live blocks' ids. It is equal on shards that hold the same blocks.
     pub block_ids: u32,
@@ -50,7 +51,7 @@ pub struct ReplicaReport {
 }
 
 impl ReplicaReport {
-    /// Of one that is not here any more.
+    /// Returns the report of a replica that no longer exists.
     pub(crate) fn gone(container: ContainerId) -> Self {
         Self {
             container,
@@ -69,41 +70,41 @@ impl ReplicaReport {
     }
 }
 
-/// A block whose bytes here are not what was written.
+/// A block whose stored data is corrupt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CorruptBlock {
-    /// Which.
+    /// The block's ID.
     pub block: BlockId,
-    /// What was found, for people.
+    /// A human-readable description of the corruption.
     pub what: String,
 }
 
-/// What changed since it was last asked.
+/// The changes since they were last taken from the store.
 #[derive(Clone, Default, Debug)]
 pub struct Changes {
-    /// Replicas as they are now, by container.
+    /// The current state of each changed replica, ordered by container ID.
     pub replicas: Vec<ReplicaReport>,
-    /// Damage found.
+    /// Newly found corrupt blocks.
     pub corrupt: Vec<CorruptBlock>,
-    /// A volume failed.
+    /// Whether a volume has failed.
     pub volumes: bool,
 }
 
 /// A volume as reported to the SCM.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VolumeReport {
-    /// Which; all zeros where it failed before it said so.
+    /// The volume's ID. It is all zeros if the volume failed before its ID was read.
     pub id: DiskVolumeId,
-    /// Its folder.
+    /// The volume's directory.
     pub path: PathBuf,
-    /// What it is on; `None` where it failed before it was looked at.
+    /// The media type, or `None` if the volume failed before it was detected.
     pub media: Option<Media>,
-    /// Bytes of the file system.
+    /// Size of the file system.
     pub capacity_bytes: u64,
-    /// Bytes that replicas take on disk, deleted ones not yet given back included.
+    /// Bytes that replicas use on disk, including deleted data that has not been reclaimed yet.
     pub used_bytes: u64,
-    /// Bytes that new data may still take.
+    /// Bytes available for new data.
     pub available_bytes: u64,
-    /// Why it is out of use, where it is.
+    /// Why the volume is out of use, or `None` if it is in use.
     pub failed: Option<String>,
 }

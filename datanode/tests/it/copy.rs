@@ -1,4 +1,4 @@
-//! Replicas that a datanode makes of what others have, and those that it had better not make.
+//! Tests of replication, reconstruction and merges, including cases in which no replica must be created.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use crate::node::{Node, block, bytes, config, damage, member, secret};
 const SCHEME: &str = "rs-3-2-512k";
 const CELL: usize = 512 << 10;
 
-/// A datanode with an SCM of its own.
+/// A datanode with its own fake SCM.
 struct Member {
     scm: FakeScm,
     node: Node,
@@ -33,7 +33,7 @@ impl Member {
         Self::reached(true).await
     }
 
-    /// Past the network, or by TCP alone.
+    /// Starts a datanode. With `local` it also accepts same-host connections that bypass TCP.
     async fn reached(local: bool) -> Self {
         let scm = FakeScm::start(secret()).await;
         let folder = tempfile::tempdir().unwrap();
@@ -61,7 +61,7 @@ impl Member {
         self.scm.replica(container, "CLOSED", |replica| replica.state == ReplicaState::Closed as i32).await
     }
 
-    /// Damages a block, and waits until it knows.
+    /// Corrupts a block and waits until the datanode reports the replica as UNHEALTHY.
     async fn spoil(&self, container: u64, local: u32, data: &Bytes) {
         damage(self.node.folder.path(), data, 10_000);
         self.node.client.report_corrupt(block(container, local), 10_000).await.unwrap();
@@ -73,7 +73,7 @@ impl Member {
         self.scm.replica(container, "UNHEALTHY", is_unhealthy).await
     }
 
-    /// The order to copy a container from `sources`, and to be a member with them.
+    /// Returns a command to replicate a container from `sources`, with the sources and this datanode as members.
     fn copy_of(&self, container: u64, sources: &[&Self]) -> ReplicateContainer {
         ReplicateContainer {
             container,
@@ -84,25 +84,25 @@ impl Member {
         }
     }
 
-    /// Has it make a replica; whether anything came of it.
+    /// Runs a replication command. Returns whether the datanode has a replica afterwards.
     async fn makes(&self, command: ReplicateContainer) -> bool {
         self.has_after(command.container, Command::Replicate(command)).await
     }
 
-    /// Whether it has a replica of a container once a command was carried out.
+    /// Runs a command. Returns whether the datanode has a replica of container `id` afterwards.
     async fn has_after(&self, id: u64, command: Command) -> bool {
         let asked = self.scm.reports().last().map_or(0, |(_, report)| report.sequence);
         self.scm.send(1, command).await;
-        // It begins within twenty heartbeats, a second.
+        // The task starts within twenty heartbeats, which is one second.
         let is_done = |report: &NodeReport| report.sequence > asked + 20 && !report.copying.contains(&id);
-        let (_, done) = self.scm.report("it has ended", is_done).await;
+        let (_, done) = self.scm.report("the end of the task", is_done).await;
         self.scm.send(1, Command::FullReport(SendFullReport {})).await;
-        let (_, all) = self.scm.report("all", |report| report.full && report.sequence > done.sequence).await;
+        let (_, all) = self.scm.report("a full report", |report| report.full && report.sequence > done.sequence).await;
         all.containers.iter().any(|replica| replica.container == id)
     }
 }
 
-/// The shards of a block of one stripe, as writers leave them. `spoil` is added to the checksums that they keep of each other.
+/// Encodes a block of one stripe into shards, as a writer does. `crc_error` is added to the checksums in the trailer.
 fn shards(data: &Bytes, spoil: u32) -> Vec<Bytes> {
     let scheme: Scheme = SCHEME.parse().unwrap();
     let mut stripe = Stripe::new(scheme);
@@ -118,7 +118,7 @@ fn shards(data: &Bytes, spoil: u32) -> Vec<Bytes> {
 #[tokio::test]
 async fn a_lost_shard_is_made_of_the_others_or_not_at_all() {
     let target = Member::start().await;
-    // Of the shards 1, 3, 4 and 5; the target is to have the second.
+    // The sources have shards 1, 3, 4 and 5. The target reconstructs shard 2.
     let others = [0, 2, 3, 4];
     let mut sources = Vec::new();
     for _ in others {
@@ -129,7 +129,7 @@ async fn a_lost_shard_is_made_of_the_others_or_not_at_all() {
         let (whole, part) = (shards(&data, spoil), shards(&bytes(1000, 2), spoil));
         for (shard, source) in others.into_iter().zip(&sources) {
             source.node.client.put(block(container, 1), &whole[shard]).await.unwrap();
-            // Its writer went away in the middle.
+            // The writer of block 2 died before it had written all shards.
             if shard < 3 {
                 source.node.client.put(block(container, 2), &part[shard]).await.unwrap();
             }
@@ -153,14 +153,15 @@ async fn a_lost_shard_is_made_of_the_others_or_not_at_all() {
     assert_eq!((made.blocks, made.place), (1, 2));
     target.node.client.holds(block(1, 1), &shards(&data, 0)[1]).await;
 
-    // One that cannot be asked may have what the second block lacks.
+    // An unreachable source may have the missing shard of block 2, so the task must fail.
     let mut partial = command(2);
     partial.sources[3].data_port = 1;
     assert!(!target.makes(partial).await);
-    // What comes out is not what was lost.
+    // The reconstructed shard does not match the checksum in the trailer.
     assert!(!target.makes(command(3)).await);
 
-    // Once two of the four are damaged at the same block there is no more than the others, and that is better than nothing.
+    // If two of the four sources have the same block corrupt, only the other block can be recovered. That needs
+    // `partial`.
     let other = bytes(CELL + 50_000, 3);
     let whole = shards(&other, 0);
     for (shard, source) in others.into_iter().zip(&sources) {
@@ -175,12 +176,12 @@ async fn a_lost_shard_is_made_of_the_others_or_not_at_all() {
     let partial = ReplicateContainer { partial: true, ..command(4) };
     let mut unsure = partial.clone();
     unsure.sources[0].data_port = 1;
-    assert!(!target.makes(unsure).await, "who cannot be asked may have it");
+    assert!(!target.makes(unsure).await, "an unreachable source may have the block");
     assert!(target.makes(partial).await);
     assert_eq!(target.unhealthy(4).await.blocks, 1);
     target.node.client.holds(block(4, 1), &shards(&data, 0)[1]).await;
 
-    // What was deleted while it was no member yet it is told of later, and keeps the rest.
+    // The target later applies the deletes that it missed before it was a member, and keeps its replica.
     let containers = vec![ContainerBlocks { container: 1, ranges: vec![LocalRange { first: 1, count: 1 }] }];
     sources[3].scm.send(1, Command::DeleteBlocks(DeleteBlocks { transaction: 1, containers })).await;
     sources[3].scm.deleted(1).await;
@@ -202,7 +203,7 @@ async fn a_replica_is_copied_as_it_is_but_not_from_one_that_may_have_lost_blocks
     assert_eq!(target.closed(1).await.digest, source.closed(1).await.digest);
     target.node.client.holds(block(1, 1), &data).await;
 
-    // Of a copy without a block that was lost nobody knows whether it lacks others.
+    // A salvaged replica that lacks one block may lack others too, so it cannot be the source of a full copy.
     source.spoil(2, 2, &bytes(100_000, 2)).await;
     let rest = Member::start().await;
     assert!(rest.makes(ReplicateContainer { partial: true, ..rest.copy_of(2, &[&source]) }).await);
@@ -225,7 +226,7 @@ async fn of_damaged_replicas_all_is_kept_that_any_of_them_has() {
     sources[0].spoil(1, 1, &blocks[0]).await;
     sources[1].spoil(1, 2, &blocks[1]).await;
 
-    // One alone: not where all is wanted, nor where another may have what it lacks.
+    // One corrupt source is not enough without `partial`, nor while an unreachable source may have the missing block.
     let alone = target.copy_of(1, &[&sources[0]]);
     assert!(!target.makes(alone.clone()).await);
     let mut unsure = ReplicateContainer { partial: true, ..target.copy_of(1, &sources.each_ref()) };
@@ -236,12 +237,12 @@ async fn of_damaged_replicas_all_is_kept_that_any_of_them_has() {
     target.node.client.holds(block(1, 2), &blocks[1]).await;
     target.node.client.lacks(block(1, 1), 100_000).await;
 
-    // One that was open closes by itself: only then it can be compared with what is made of it.
+    // An open replica closes by itself when it is corrupt. Only then can it be compared with a replica made from it.
     sources[0].node.client.put(block(2, 1), &bytes(100_000, 9)).await.unwrap();
     sources[0].spoil(2, 1, &bytes(100_000, 9)).await;
     sources[0].scm.replica(2, "closed", |replica| !replica.digest.is_empty()).await;
 
-    // Both together have all that there was: what comes out is whole.
+    // Together the sources have every block, so the new replica is complete.
     let third = Member::start().await;
     let all = [&sources[0], &sources[1], &target];
     assert!(third.makes(ReplicateContainer { partial: true, ..third.copy_of(1, &all) }).await);
@@ -274,7 +275,7 @@ async fn a_replica_is_copied_though_each_of_the_others_lost_a_part() {
     assert!(digests.iter().all(|digest| *digest == digests[0]));
     target.node.client.holds(block(1, 1), &small).await;
     target.node.client.holds(block(1, 2), &large).await;
-    // Who gave damaged bytes was told, and looked.
+    // The target reported the corrupt data to its source, which verified it.
     sources[0].scm.replica(1, "UNHEALTHY", |replica| replica.state == ReplicaState::Unhealthy as i32).await;
 }
 
@@ -293,7 +294,7 @@ async fn of_a_source_that_gives_less_than_it_lists_nothing_is_kept() {
     }
     assert!(!target.makes(target.copy_of(9, &[&source])).await);
     assert_eq!(disk.list(&target.node.folder.path().join("disk1/containers")).unwrap(), Vec::<String>::new());
-    logged::once(&["was not carried out", "replicate", "subject=9 "]).await;
+    logged::once(&["failed to execute an SCM command", "replicate", "subject=9 "]).await;
 }
 
 #[tokio::test]
@@ -325,7 +326,7 @@ async fn a_copy_goes_on_where_it_was_when_its_only_source_comes_back() {
     let mut command = target.copy_of(1, &[&source]);
     (command.sources[0].host, command.sources[0].data_port) =
         ("127.0.0.2".into(), link.local_addr().unwrap().port().into());
-    // One connection, which breaks before it has carried all blocks.
+    // Forwards one connection, and breaks it before it has carried all blocks.
     let pass_most = async || {
         let (mut near, mut far) = (link.accept().await.unwrap().0, TcpStream::connect(to).await.unwrap());
         let ((mut asked, mut answered), (answers, mut asks)) = (near.split(), far.split());
@@ -344,12 +345,12 @@ async fn a_copy_goes_on_where_it_was_when_its_only_source_comes_back() {
     let began = tokio::time::Instant::now();
     tokio::select! {
         is_made = target.makes(command) => assert!(is_made && began.elapsed() > Duration::from_secs(4)),
-        () = interrupted => panic!("it was begun anew"),
+        () = interrupted => panic!("the copy restarted from the beginning"),
     }
     assert_eq!(target.closed(1).await.digest, source.closed(1).await.digest);
 }
 
-/// As those of shards mostly are.
+/// Most small erasure-coded shards are written in several chunks like this.
 #[tokio::test]
 async fn a_small_block_of_several_chunks_is_copied() {
     let (source, target) = (Member::start().await, Member::start().await);
@@ -365,7 +366,7 @@ async fn a_small_block_of_several_chunks_is_copied() {
     target.node.client.holds(block(1, 1), &data).await;
 }
 
-/// Their list takes many answers.
+/// The block list spans many responses.
 #[tokio::test]
 async fn a_replica_of_many_small_blocks_is_copied() {
     let (source, target) = (Member::start().await, Member::start().await);
@@ -387,7 +388,7 @@ impl Member {
         self.scm.deleted(transaction).await;
     }
 
-    /// Sends a merge and waits until the datanode reports its token.
+    /// Sends a merge command and waits until the datanode reports its token.
     async fn merges(&self, token: u32, command: ReplicateContainer) -> ContainerReplicaReport {
         let container = command.container;
         self.scm.send(1, Command::Replicate(ReplicateContainer { merge: token, only_deletes: true, ..command })).await;
@@ -399,7 +400,7 @@ impl Member {
 async fn merges_give_every_replica_the_union_of_blocks_minus_the_union_of_deletes() {
     let members = [Member::start().await, Member::start().await, Member::start().await];
     let data = bytes(100, 1);
-    // Each lacks a different third, over several pages of the block list.
+    // Each replica lacks a different third of the blocks, across several pages of the block list.
     for (member, lacks) in members.iter().zip(0..) {
         for first in (1..=7500).step_by(500) {
             let locals = (first..first + 500).filter(|local| local % 3 != lacks);

@@ -1,4 +1,4 @@
-//! An SCM's end of the heartbeat that keeps what it is told and says what a test has it say.
+//! A fake SCM heartbeat service. It records the reports that it receives and sends the commands that a test chooses.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,11 +23,11 @@ const DEADLINE: Duration = Duration::from_secs(10);
 #[derive(Default)]
 struct Seen {
     registrations: Vec<Register>,
-    /// All reports, with the number of the stream that brought them.
+    /// All reports, each with the number of the stream that carried it.
     reports: Vec<(usize, NodeReport)>,
     commands: Option<mpsc::Sender<Result<NodeCommand, Status>>>,
     refuse: Option<String>,
-    /// Ends the latest stream.
+    /// Closes the latest stream.
     hang_up: CancellationToken,
     cluster: Option<ClusterId>,
 }
@@ -101,7 +101,7 @@ async fn serve(
 }
 
 fn check_proof(secret: &ClusterSecret, register: &Register) {
-    let address = register.address.as_ref().expect("a registration has an address");
+    let address = register.address.as_ref().expect("the registration should have an address");
     let claims = ProofClaims {
         cluster: ClusterId::from_slice(&register.cluster).unwrap(),
         peer: address.datanode[..].try_into().unwrap(),
@@ -110,11 +110,11 @@ fn check_proof(secret: &ClusterSecret, register: &Register) {
         nonce: &register.nonce,
         context: "scm.Heartbeats",
     };
-    secret.peer_key().check(&claims, &register.mac, register.time_ms).expect("the proof is the cluster's");
+    secret.peer_key().check(&claims, &register.mac, register.time_ms).expect("the MAC should match the cluster secret");
     assert_eq!((register.nonce.len(), register.incarnation.len()), (16, 16));
 }
 
-/// A running fake; dropped, it ends its streams.
+/// A running fake SCM. Dropping it closes its streams.
 pub struct FakeScm {
     pub address: SocketAddr,
     shared: Arc<Shared>,
@@ -137,7 +137,7 @@ impl FakeScm {
         Self { address, shared, shutdown, serving }
     }
 
-    /// Waits until `holds` gives something.
+    /// Waits until `predicate` returns a value.
     async fn until<T>(&self, what: &str, mut holds: impl FnMut(&Seen) -> Option<T>) -> T {
         let waiting = async {
             loop {
@@ -152,11 +152,11 @@ impl FakeScm {
         };
         match tokio::time::timeout(DEADLINE, waiting).await {
             Ok(found) => found,
-            Err(_) => panic!("waited in vain: {what}; reports: {:#?}", self.shared.seen.lock().reports.last()),
+            Err(_) => panic!("timeout waiting for: {what}; last report: {:#?}", self.shared.seen.lock().reports.last()),
         }
     }
 
-    /// The n-th registration, from 1.
+    /// Waits for the `n`th registration, counted from 1.
     pub async fn registration(&self, n: usize) -> Register {
         self.until("a registration", |seen| seen.registrations.get(n - 1).cloned()).await
     }
@@ -165,17 +165,17 @@ impl FakeScm {
         self.shared.seen.lock().registrations.len()
     }
 
-    /// All reports so far, with the number of the stream that brought each.
+    /// Returns all reports so far, each with the number of the stream that carried it.
     pub fn reports(&self) -> Vec<(usize, NodeReport)> {
         self.shared.seen.lock().reports.clone()
     }
 
-    /// Waits for a report that `holds` likes; gives it and its stream's number.
+    /// Waits for a report that matches `predicate`. Returns its stream's number and the report.
     pub async fn report(&self, what: &str, holds: impl Fn(&NodeReport) -> bool) -> (usize, NodeReport) {
         self.until(what, |seen| seen.reports.iter().find(|(_, report)| holds(report)).cloned()).await
     }
 
-    /// Waits until the latest report of a container is as `holds` likes.
+    /// Waits until the latest report of a container matches `predicate`.
     pub async fn replica(
         &self,
         container: u64,
@@ -190,34 +190,34 @@ impl FakeScm {
         .await
     }
 
-    /// Waits for the answer to a delete transaction.
+    /// Waits for the acknowledgment of a delete transaction.
     pub async fn deleted(&self, transaction: u64) {
-        self.report("a transaction's answer", |report| report.delete_transactions_done.contains(&transaction)).await;
+        self.report("a delete acknowledgment", |report| report.delete_transactions_done.contains(&transaction)).await;
     }
 
     pub async fn send(&self, term: u64, command: node_command::Command) {
-        let commands = self.shared.seen.lock().commands.clone().expect("a datanode registered");
-        commands.send(Ok(NodeCommand { term, command: Some(command) })).await.expect("its stream is open");
+        let commands = self.shared.seen.lock().commands.clone().expect("no datanode has registered");
+        commands.send(Ok(NodeCommand { term, command: Some(command) })).await.expect("the stream should be open");
     }
 
-    /// Refuses registrations from now on, or takes them again.
+    /// Refuses registrations with `reason` from now on, or accepts them again if it is `None`.
     pub fn refuse(&self, reason: Option<&str>) {
         self.shared.seen.lock().refuse = reason.map(str::to_owned);
     }
 
-    /// Says in its greetings that it is another cluster's.
+    /// Claims to belong to `cluster` in registration responses.
     pub fn pose_as(&self, cluster: ClusterId) {
         self.shared.seen.lock().cluster = Some(cluster);
     }
 
-    /// Ends the latest stream.
+    /// Closes the latest stream.
     pub fn hang_up(&self) {
         let mut seen = self.shared.seen.lock();
         seen.commands = None;
         seen.hang_up.cancel();
     }
 
-    /// Ends with all its streams; its port is free then.
+    /// Closes all streams and stops the server, which frees its port.
     pub async fn stop(mut self) {
         self.hang_up();
         self.shutdown.cancel();

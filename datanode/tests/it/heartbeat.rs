@@ -1,4 +1,4 @@
-//! What the SCM is told, and what is done for it.
+//! Tests of the reports that the datanode sends to the SCM, and of the commands that it executes.
 
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ async fn a_datanode_registers_reports_in_full_and_then_what_changed() {
     assert_eq!((full.containers.len(), full.containers[0].blocks, full.containers[0].used), (1, 1, 100));
     let reports = scm.reports();
     assert!(reports.windows(2).all(|pair| pair[0].1.sequence + 1 == pair[1].1.sequence));
-    assert!(reports.iter().filter(|(_, report)| report.full).count() == 2, "the others are small");
+    assert!(reports.iter().filter(|(_, report)| report.full).count() == 2, "the other reports are incremental");
     node.stop().await;
 }
 
@@ -63,12 +63,12 @@ async fn a_container_told_to_close_takes_nothing_more_and_is_reported_closed() {
     assert_eq!((closed.blocks, closed.used, closed.digest.len()), (1, 100, 32));
     code(node.client.put(block(1, 2), &payload).await, ErrorCode::ContainerNotOpen);
     node.client.holds(block(1, 1), &payload).await;
-    // One that is not here is made, empty and closed: a late writer finds it so.
+    // A missing replica is created empty and closed, so that it rejects late writers.
     scm.send(1, close(77, 3)).await;
     let closed = scm.replica(77, "CLOSED", |replica| replica.state == ReplicaState::Closed as i32).await;
     assert_eq!((closed.blocks, closed.used, closed.place), (0, 0, 0));
     assert!(node.client.put(block(77, 1), &payload).await.is_err());
-    // Only of a container that was opened since it has all its disks it is certain that there never was a block.
+    // The datanode is certain that it never had a block only if it has lost no disk since the container was opened.
     let members = vec![member(node.handle.id())];
     let opened_ms = Env::system().clock.now_ms() + 60_000;
     scm.send(1, Command::Close(CloseContainer { container: 78, epoch: 1, members, opened_ms })).await;
@@ -112,7 +112,7 @@ async fn deletes_are_answered_once_durable_and_late_writes_refused() {
     }
     node.client.holds(block(1, 1), &payload).await;
     node.client.holds(block(1, 4), &payload).await;
-    // Never here, and asked again: answered all the same.
+    // Deletes of unknown blocks and repeated deletes are acknowledged too.
     scm.send(1, delete(11, 55, 1, 9)).await;
     scm.deleted(11).await;
     code(node.client.put(block(55, 3), &payload).await, ErrorCode::BlockDeleted);
@@ -123,7 +123,7 @@ async fn deletes_are_answered_once_durable_and_late_writes_refused() {
     scm.deleted(14).await;
     assert!(
         scm.reports().iter().all(|(_, report)| !report.delete_transactions_done.contains(&13)),
-        "container 0 is none"
+        "container 0 is invalid"
     );
     node.stop().await;
 
@@ -170,7 +170,7 @@ async fn commands_of_a_deposed_scm_are_refused_also_after_a_restart() {
 
 #[tokio::test]
 async fn an_scm_that_comes_late_goes_away_or_refuses_is_tried_again() {
-    // An address of its own: nothing else takes the port while no SCM listens there.
+    // Use a separate loopback address, so that no other test takes the port while no SCM listens on it.
     let scm = FakeScm::start_at("127.0.0.2:0", secret()).await;
     let address = scm.address.to_string();
     scm.stop().await;
@@ -182,7 +182,7 @@ async fn an_scm_that_comes_late_goes_away_or_refuses_is_tried_again() {
     let first = scm.registration(1).await;
     assert!(
         asked.elapsed() < Duration::from_millis(500),
-        "a cluster that starts as a whole does not wait: {:?}",
+        "the datanode must register soon after the SCM starts: {:?}",
         asked.elapsed()
     );
     let (_, report) = scm.report("a full report", |report| report.full).await;
@@ -192,7 +192,7 @@ async fn an_scm_that_comes_late_goes_away_or_refuses_is_tried_again() {
     let scm = FakeScm::start_at(&address, secret()).await;
     let second = scm.registration(1).await;
     assert_eq!(first.incarnation, second.incarnation, "the same run of the process");
-    assert_ne!(first.nonce, second.nonce, "a proof is good once");
+    assert_ne!(first.nonce, second.nonce, "each registration needs a new nonce");
     scm.refuse(Some("another live process has this id"));
     scm.hang_up();
     scm.registration(3).await;
@@ -200,7 +200,7 @@ async fn an_scm_that_comes_late_goes_away_or_refuses_is_tried_again() {
     let tried = scm.registrations();
     scm.registration(tried + 1).await;
     node.client.put(block(2, 1), &bytes(100, 1)).await.unwrap();
-    scm.replica(2, "it reports on", |_| true).await;
+    scm.replica(2, "a report after reconnecting", |_| true).await;
 
     let tried = scm.registrations();
     let node = node.restart(Some(&address)).await;
@@ -216,7 +216,7 @@ async fn an_scm_of_another_cluster_is_not_obeyed() {
     let node = node(&scm).await;
     node.client.put(block(1, 1), &bytes(100, 1)).await.unwrap();
     scm.registration(3).await;
-    assert!(scm.reports().iter().all(|(_, report)| report.sequence == 1), "it hangs up after the greeting");
+    assert!(scm.reports().iter().all(|(_, report)| report.sequence == 1), "it must disconnect after the handshake");
     node.client.holds(block(1, 1), &bytes(100, 1)).await;
     node.stop().await;
 }
@@ -236,7 +236,7 @@ async fn two_scms_are_told_the_same_and_both_get_their_answers() {
     for scm in [&one, &two] {
         scm.replica(1, "CLOSED", |replica| replica.state == ReplicaState::Closed as i32).await;
     }
-    // The next leader asks for what is still being done for the last one.
+    // A new leader resends deletes that are still running for the old leader.
     for transaction in 1..=20 {
         one.send(1, delete(transaction, 1, 1, 1)).await;
         two.send(1, delete(transaction, 1, 1, 1)).await;
@@ -259,20 +259,20 @@ async fn damage_on_disk_is_found_when_a_reader_reports_it_and_told() {
     node.client.put(block(1, 1), &payload).await.unwrap();
     let other = bytes(50_000, 2);
     node.client.put(block(2, 1), &other).await.unwrap();
-    scm.replica(2, "there", |_| true).await;
-    // A report that is wrong does no harm.
+    scm.replica(2, "the second replica", |_| true).await;
+    // A false report does no harm.
     node.client.report_corrupt(block(2, 1), 0).await.unwrap();
     damage(node.folder.path(), &payload, 30_000);
     code(node.client.read(block(1, 1), 50_000, 0, 50_000).await, ErrorCode::Corrupt);
     node.client.report_corrupt(block(1, 1), 30_000).await.unwrap();
-    let (_, report) = scm.report("the damage", |report| !report.corrupt.is_empty()).await;
+    let (_, report) = scm.report("the corrupt block", |report| !report.corrupt.is_empty()).await;
     assert_eq!(report.corrupt[0].block, block(1, 1).get());
     scm.replica(1, "UNHEALTHY", |replica| replica.state == ReplicaState::Unhealthy as i32).await;
     node.client.holds(block(2, 1), &other).await;
-    // What is not damaged is still given.
+    // The intact part of the block is still readable.
     assert_eq!(node.client.read(block(1, 1), 50_000, 0, 100).await.unwrap(), payload.slice(..100));
     let scm2 = FakeScm::start(secret()).await;
     let node = node.restart(Some(&scm2.address.to_string())).await;
-    scm2.replica(1, "remembered", |replica| replica.state == ReplicaState::Unhealthy as i32).await;
+    scm2.replica(1, "UNHEALTHY after a restart", |replica| replica.state == ReplicaState::Unhealthy as i32).await;
     node.stop().await;
 }

@@ -1,4 +1,5 @@
-//! Arbitrary frames and headers: each is answered or ends its connection; nothing panics, and the datanode serves on.
+//! Sends arbitrary frames and headers. Each gets a response or closes its connection, nothing panics, and the datanode
+//! keeps serving.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -18,7 +19,8 @@ use tokio::net::TcpStream;
 
 use crate::node::{Node, block, bytes, call, member, secret, token};
 
-/// Panics in the datanode's own code, of any thread: a connection that dies of one looks like one that was closed.
+/// Counts panics in the datanode's own code, on any thread. A connection that dies of a panic would otherwise look like
+/// one that was closed.
 static PANICS: AtomicUsize = AtomicUsize::new(0);
 
 fn count_panics() {
@@ -40,7 +42,7 @@ fn numbers() -> impl Strategy<Value = u64> {
     prop_oneof![4 => 0..70_000_u64, 1 => (0..5_u64).prop_map(|n| n << 14), 1 => any::<u64>()]
 }
 
-/// Requests that are mostly allowed, so that they reach what lies behind the tokens.
+/// Generates requests that mostly have valid tokens, so that they reach the code behind the authorization.
 fn requests(node: ozone_common::id::DatanodeId) -> impl Strategy<Value = (Request, usize)> {
     let token = move |id: u64, operations: u32| {
         let id = ozone_common::id::BlockId::new(id).unwrap_or(block(1, 1));
@@ -106,12 +108,12 @@ async fn requests_of_any_content_are_answered_and_leave_good_blocks_alone() {
         let (request, length) = strategy.new_tree(&mut runner).unwrap().current();
         let Some(op) = request.op else { continue };
         let connection = node.client.connection().await;
-        // Waits for the answer: every request has one.
+        // Every request must get a response.
         match call(&connection, op, bytes(length, 1)).await {
             Ok(_) => outcomes.insert("OK"),
             Err(error) => outcomes.insert(error.code.name()),
         };
-        assert!(!connection.is_closed(), "none of these ends a connection");
+        assert!(!connection.is_closed(), "no such request may close the connection");
     }
     assert!(outcomes.len() > 6 && !outcomes.contains("INTERNAL_ERROR"), "{outcomes:?}");
     node.client.holds(kept, &payload).await;
@@ -140,7 +142,7 @@ async fn bytes_that_are_no_frames_end_their_connection_only() {
     for n in 0..200 {
         let mut junk = junk.new_tree(&mut runner).unwrap().current();
         let mut socket = if n % 2 == 0 {
-            // The head of a good frame, then nonsense in place of the message.
+            // Send the start of a valid frame header, followed by random bytes.
             let mut socket = greeted(&node).await;
             let request =
                 Request { request_id: "x".into(), op: Some(request::Op::AbandonBlock(AbandonBlock { block: 1 })) };
@@ -157,9 +159,9 @@ async fn bytes_that_are_no_frames_end_their_connection_only() {
         };
         socket.shutdown().await.unwrap();
         let mut answer = Vec::new();
-        // A reset is an end as well.
+        // A connection reset also counts as closed.
         let ended = tokio::time::timeout(Duration::from_secs(10), socket.read_to_end(&mut answer)).await;
-        drop(ended.expect("the connection ends"));
+        drop(ended.expect("the connection should be closed"));
     }
     let payload = bytes(100, 1);
     node.client.put(block(1, 1), &payload).await.unwrap();

@@ -1,4 +1,4 @@
-//! Starts, stops, kills; folders that are not ours; what is told over HTTP.
+//! Tests of startup, shutdown and kills, of directories with another owner, and of the HTTP endpoints.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -58,7 +58,7 @@ async fn after_a_kill_what_was_acknowledged_is_there_and_an_open_block_can_be_se
     node.stop().await;
     let node = Node::on(image, None).await;
     let found = node.client.read_under(2, block(1, 100), 4 * WINDOW, 0, 4 * WINDOW).await.unwrap();
-    assert_eq!(found, part, "a seal outlives the next kill");
+    assert_eq!(found, part, "the seal must survive another kill");
     node.stop().await;
 }
 
@@ -82,7 +82,7 @@ async fn blocks_are_spread_over_disk_volumes_and_found_again() {
         handle.join().await.unwrap();
     }
     let used = settings.volumes.iter().filter(|volume| size(&volume.path) > 3_000).count();
-    assert_eq!(used, 3, "each has some");
+    assert_eq!(used, 3, "every volume must hold data");
 }
 
 #[tokio::test]
@@ -128,14 +128,14 @@ async fn wrong_starts_say_why_in_one_line_and_touch_nothing() {
     let other = tempfile::tempdir().unwrap();
     let good = config(other.path(), None);
     let refused = async |config: ozone_datanode::Config, why: &str| {
-        let error = start(config).await.err().unwrap_or_else(|| panic!("{why}: it started"));
+        let error = start(config).await.err().unwrap_or_else(|| panic!("{why}: the datanode started"));
         assert!(error.message.contains(why) && !error.message.contains('\n'), "{why}: {error}");
     };
     let in_use = node.handle.data_address().to_string();
     refused(ozone_datanode::Config { data_bind: in_use, ..good.clone() }, "the port is in use").await;
     refused(ozone_datanode::Config { data_bind: "0.0.0.0:0".into(), ..good.clone() }, "only loopback").await;
     refused(ozone_datanode::Config { scm_addresses: vec![], ..good.clone() }, "scm_addresses").await;
-    assert_eq!(std::fs::read_dir(other.path()).unwrap().count(), 0, "nothing was made");
+    assert_eq!(std::fs::read_dir(other.path()).unwrap().count(), 0, "no files may be created");
     let folder = node.stop().await;
     let theirs = config(folder.path(), None);
     refused(ozone_datanode::Config { volumes: theirs.volumes.clone(), ..good.clone() }, "belongs to datanode").await;
@@ -166,7 +166,7 @@ async fn health_and_metrics_are_told() {
     scm.registration(1).await;
     let deadline = tokio::time::Instant::now() + crate::node::DEADLINE;
     while !get(&node, "/health/ready").await.starts_with("HTTP/1.1 200") {
-        assert!(tokio::time::Instant::now() < deadline, "it never becomes ready");
+        assert!(tokio::time::Instant::now() < deadline, "timeout waiting for readiness");
     }
     node.client.put(block(1, 1), &bytes(100, 1)).await.unwrap();
     let metrics = get(&node, "/metrics").await;

@@ -1,4 +1,5 @@
-//! The warnings and the audit trail of all datanodes in this process. A test finds its lines by a name or number that only it uses.
+//! Captures the warnings and audit records of all datanodes in this process. A test finds its own lines by a name or
+//! number that no other test uses.
 
 use std::fmt::Debug;
 use std::sync::Once;
@@ -13,13 +14,13 @@ use crate::node::DEADLINE;
 
 static LINES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// Keeps lines from now on.
+/// Starts capturing lines.
 pub fn listen() {
     static BEGUN: Once = Once::new();
-    BEGUN.call_once(|| tracing::subscriber::set_global_default(Listener).expect("nobody else listens"));
+    BEGUN.call_once(|| tracing::subscriber::set_global_default(Listener).expect("another subscriber is already set"));
 }
 
-/// Waits for a line that has all of `parts`, and checks that there is no second one.
+/// Waits for a line that contains all of `parts`, and asserts that there is only one.
 pub async fn once(parts: &[&str]) {
     let count = || LINES.lock().iter().filter(|line| parts.iter().all(|part| line.contains(*part))).count();
     let deadline = Instant::now() + DEADLINE;

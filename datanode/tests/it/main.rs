@@ -1,4 +1,4 @@
-//! A real datanode on a real folder, reached as clients and the SCM reach it.
+//! Tests of a real datanode in a real directory, through the protocols that clients and the SCM use.
 
 mod copy;
 mod fake_scm;

@@ -1,4 +1,4 @@
-//! A datanode under test, and a client that says exactly what a test has it say.
+//! A datanode under test, and a low-level client that sends exactly the requests that a test specifies.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 pub const DEADLINE: Duration = Duration::from_secs(20);
 pub const WINDOW: u64 = BYTES_PER_CHECKSUM as u64;
-/// Most bytes of a block that tokens of the tests allow.
+/// The maximum block length that the tests' tokens allow.
 pub const LENGTH_MAX: u64 = 16 << 20;
 
 pub fn secret() -> ClusterSecret {
@@ -36,7 +36,7 @@ pub fn block(container: u64, local: u32) -> BlockId {
     ContainerId::new(container).unwrap().block(local).unwrap()
 }
 
-/// Bytes that differ from place to place and from seed to seed.
+/// Returns pseudo-random test data that differs between offsets and between seeds.
 pub fn bytes(length: usize, seed: u8) -> Bytes {
     let mut state = u32::from(seed) + 1;
     let next = || {
@@ -52,7 +52,7 @@ pub fn config(folder: &Path, scm: Option<&str>) -> Config {
         http_bind: "127.0.0.1:0".into(),
         data: folder.join("dn"),
         volumes: vec![folder.join("disk1").into()],
-        // Nothing listens there.
+        // Nothing listens on port 1.
         scm_addresses: vec![scm.unwrap_or("127.0.0.1:1").to_owned()],
         reserved: ByteSize::mib(1),
         ..Config::default()
@@ -65,7 +65,7 @@ pub async fn start(config: Config) -> Result<(Handle, CancellationToken), Error>
     Ok((handle, shutdown))
 }
 
-/// A running datanode and its folder.
+/// A running datanode and its directory.
 pub struct Node {
     pub folder: Arc<tempfile::TempDir>,
     pub handle: Handle,
@@ -74,7 +74,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// On a fresh folder, without an SCM.
+    /// Starts a datanode in a new directory, without an SCM.
     pub async fn fresh() -> Self {
         Self::on(Arc::new(tempfile::tempdir().unwrap()), None).await
     }
@@ -93,11 +93,11 @@ impl Node {
         Self { folder, handle, shutdown, client }
     }
 
-    /// Stops in order; gives the folder.
+    /// Shuts the datanode down cleanly and returns its directory.
     pub async fn stop(self) -> Arc<tempfile::TempDir> {
         self.client.pool.close();
         self.shutdown.cancel();
-        tokio::time::timeout(DEADLINE, self.handle.join()).await.expect("it stops").unwrap();
+        tokio::time::timeout(DEADLINE, self.handle.join()).await.expect("timeout waiting for shutdown").unwrap();
         self.folder
     }
 
@@ -106,8 +106,8 @@ impl Node {
         Self::on(folder, scm).await
     }
 
-    /// What a kill -9 at this moment leaves: the folder's files as other processes see them, without anything that is in memory only.
-    /// To be called while nothing is written.
+    /// Copies the directory as a `kill -9` would leave it now: the files as other processes see them, without any state
+    /// that is only in memory. Call it only while no write is in flight.
     pub fn image(&self) -> Arc<tempfile::TempDir> {
         let image = tempfile::tempdir().unwrap();
         RealDisk.copy_folder(self.folder.path(), image.path()).unwrap();
@@ -115,7 +115,7 @@ impl Node {
     }
 }
 
-/// Claims good for every block of `block`'s container.
+/// Returns claims that are valid for every block of `block`'s container.
 pub fn claims(operations: Operations, block: BlockId) -> Claims {
     Claims {
         operations,
@@ -185,7 +185,7 @@ impl Client {
         }
     }
 
-    /// Gives the window.
+    /// Opens a block and returns the size of its flow control window.
     pub async fn open(&self, block: BlockId) -> Result<u32, Error> {
         match self.call(request::Op::OpenBlock(self.open_request(block)), Bytes::new()).await?.op {
             Some(response::Op::BlockOpened(opened)) => Ok(opened.window_bytes),
@@ -207,7 +207,7 @@ impl Client {
         self.call(request::Op::AbandonBlock(abandon), Bytes::new()).await.map(|_| ())
     }
 
-    /// Gives the length.
+    /// Seals a block and returns its length.
     pub async fn seal(&self, block: BlockId, epoch: u32, length: Option<u64>) -> Result<u64, Error> {
         let token = token(Operations::SEAL, block);
         let seal = SealBlock { block: block.get(), epoch, length, token };
@@ -223,7 +223,8 @@ impl Client {
         self.call(request::Op::ReportCorrupt(report), Bytes::new()).await.map(|_| ())
     }
 
-    /// Reads `length` bytes of a block of `block_length` at `offset` under an epoch, and holds the datanode to what it promises.
+    /// Reads `length` bytes at `offset` from a block of `block_length` bytes under `epoch`. Asserts that the responses
+    /// follow the read protocol.
     pub async fn read_under(
         &self,
         epoch: u32,
@@ -243,18 +244,18 @@ impl Client {
         let mut found = Vec::new();
         while let Some((response, payload)) = stream.next().await? {
             let Some(response::Op::ReadData(data)) = response.op else { panic!("{response:?}") };
-            assert_eq!(data.offset, at, "pieces follow each other from the window that holds the first byte on");
+            assert_eq!(data.offset, at, "chunks must be contiguous, starting at the window of the first byte");
             if first_mismatch(&payload, &data.crcs).is_some() {
-                return Err(Error::new(ErrorCode::Corrupt, "found by the reader"));
+                return Err(Error::new(ErrorCode::Corrupt, "checksum mismatch at the reader"));
             }
             at += payload.len() as u64;
-            assert!(at.is_multiple_of(WINDOW) || at == block_length, "whole windows");
+            assert!(at.is_multiple_of(WINDOW) || at == block_length, "chunks must consist of whole windows");
             found.extend_from_slice(&payload);
-            assert_eq!(data.last, at >= offset + length, "the last is said to be");
+            assert_eq!(data.last, at >= offset + length, "exactly the last chunk must be marked");
         }
         assert!(
             at >= offset + length && at - (offset + length) < WINDOW,
-            "all that was asked, in no more windows than needed"
+            "the chunks must cover the range with no extra window"
         );
         let skip = (offset % WINDOW) as usize;
         Ok(Bytes::from(found).slice(skip..skip + length as usize))
@@ -264,7 +265,7 @@ impl Client {
         self.read_under(1, block, block_length, offset, length).await
     }
 
-    /// Checks that all bytes are there.
+    /// Asserts that the datanode returns `expected` for the block.
     pub async fn holds(&self, block: BlockId, expected: &Bytes) {
         let length = expected.len() as u64;
         let found = self.read(block, length, 0, length).await.unwrap_or_else(|error| panic!("block {block}: {error}"));
@@ -289,16 +290,16 @@ pub async fn call(connection: &Arc<Connection>, op: request::Op, payload: Bytes)
     connection.call(&request, payload, Instant::now() + DEADLINE).await.map(|(response, _)| response)
 }
 
-/// Checks that something failed as it should.
+/// Asserts that an operation failed with the error code `expected`.
 #[track_caller]
 pub fn code<T: std::fmt::Debug>(outcome: Result<T, Error>, expected: ErrorCode) {
     match outcome {
         Err(error) if error.code == expected => {}
-        other => panic!("{} was due: {other:?}", expected.name()),
+        other => panic!("expected {}, got {other:?}", expected.name()),
     }
 }
 
-/// Flips a bit of the first file that holds `payload`, at byte `at` of it.
+/// Finds the first file that contains `payload`, and flips a bit in byte `at` of the payload.
 pub fn damage(folder: &Path, payload: &Bytes, at: usize) {
     let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {
@@ -317,5 +318,5 @@ pub fn damage(folder: &Path, payload: &Bytes, at: usize) {
             }
         }
     }
-    panic!("no file holds the payload");
+    panic!("no file contains the payload");
 }

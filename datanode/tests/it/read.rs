@@ -1,4 +1,4 @@
-//! Reads: ranges, refusals, many at once, a reader that stops reading, bytes that changed on disk.
+//! Tests of reads: ranges, errors, concurrent reads, and clients that stop reading.
 
 use bytes::Bytes;
 use ozone_common::ErrorCode;
@@ -75,7 +75,7 @@ async fn long_reads_run_side_by_side_and_one_that_is_not_read_holds_up_nobody() 
     for (n, found) in parts.iter().enumerate() {
         assert!(*found == payload.slice(n << 18..(n << 18) + (1 << 20)), "{n}");
     }
-    // Another client asks for a hundred times as much as may be queued for it, and takes none of it.
+    // Another client requests a hundred times more than can be queued for it, and reads none of it.
     let lazy = lazy_reader(&node, id, 100).await;
     client.holds(id, &payload).await;
     drop(lazy);
@@ -83,7 +83,7 @@ async fn long_reads_run_side_by_side_and_one_that_is_not_read_holds_up_nobody() 
     node.stop().await;
 }
 
-/// A socket that greeted and asked for a block many times, and never reads.
+/// Returns a socket that has sent the handshake and `times` requests for a block, and never reads.
 async fn lazy_reader(node: &Node, id: ozone_common::id::BlockId, times: u64) -> tokio::net::TcpStream {
     use ozone_proto::datanode::v1::Hello;
     use ozone_rpc::frame::{Kind, encode_head};

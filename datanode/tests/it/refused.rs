@@ -1,4 +1,5 @@
-//! Bad input of every kind is refused, leaves one line in the audit trail or the log, and nothing on the disk.
+//! Tests that bad input of every kind is rejected, leaves one line in the audit log or the log, and writes nothing to
+//! disk.
 
 use std::path::{Path, PathBuf};
 
@@ -35,14 +36,14 @@ async fn bad_input_is_refused_with_one_line_and_writes_nothing() {
     let long = OpenBlock { token: token(Operations::READ, id), ..client.open_request(id) };
     let bad = [
         ("no token", put(None), ErrorCode::InvalidToken),
-        ("a token of before", put(sign(&Claims { expires_ms: 1, ..good })), ErrorCode::InvalidToken),
+        ("an expired token", put(sign(&Claims { expires_ms: 1, ..good })), ErrorCode::InvalidToken),
         ("a block of another container", put(token(Operations::WRITE, block(2, 1))), ErrorCode::InvalidToken),
-        ("a token to read", request::Op::OpenBlock(long), ErrorCode::InvalidToken),
-        ("checksums of another length", request::Op::PutSmall(lie), ErrorCode::Corrupt),
+        ("a read token", request::Op::OpenBlock(long), ErrorCode::InvalidToken),
+        ("checksums of the wrong length", request::Op::PutSmall(lie), ErrorCode::Corrupt),
         ("more than was granted", put(sign(&Claims { max_length: 39_999, ..good })), ErrorCode::TooLarge),
         ("a chunk of a block that is not open", chunk(id, 0, &payload), ErrorCode::BlockNotFound),
         (
-            "the end of one",
+            "finishing a block that is not open",
             request::Op::FinishBlock(FinishBlock { block: id.get(), length: 1 }),
             ErrorCode::BlockNotFound,
         ),
@@ -58,7 +59,7 @@ async fn bad_input_is_refused_with_one_line_and_writes_nothing() {
         audited_once(what).await;
         assert_eq!(files(&containers), Vec::<PathBuf>::new(), "{what}");
     }
-    // The same request again, with its good token: what it wrote the first time stays.
+    // Replaying a valid request fails and does not change the data that it wrote the first time.
     let replayed = Request { request_id: "again".into(), op: Some(put(sign(&good))) };
     let call = |payload: &Bytes| connection.call(&replayed, payload.clone(), Instant::now() + DEADLINE);
     call(&payload).await.unwrap();

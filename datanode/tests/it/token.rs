@@ -1,4 +1,4 @@
-//! Without the right token nothing is done, and nothing is told.
+//! Tests that requests without a valid token neither change nor reveal anything.
 
 use bytes::Bytes;
 use ozone_common::ErrorCode;
@@ -12,17 +12,17 @@ use tokio::time::Instant;
 
 use crate::node::{DEADLINE, Node, block, bytes, claims, code, secret, sign, token};
 
-/// Tokens that are wrong in one thing each, for an operation on block 5 of container 1 under epoch 1.
+/// Returns tokens that each have one defect, for an operation on block 5 of container 1 under epoch 1.
 fn wrong(operations: Operations) -> Vec<(&'static str, Option<Token>)> {
     let good = claims(operations, block(1, 5));
     let other = ClusterSecret::new(ClusterId::from_bytes([7; 16]), [2; 32]).token_key().sign(&good);
     let of_other_cluster = ClusterSecret::new(ClusterId::from_bytes([8; 16]), [1; 32]).token_key().sign(&good);
     let others = Operations(7 & !operations.0);
     vec![
-        ("there is none", None),
+        ("no token", None),
         ("another secret", Some(Token::from_claims(&good, &other))),
         ("another cluster", Some(Token::from_claims(&good, &of_other_cluster))),
-        ("no authenticator", Some(Token { mac: Bytes::new(), ..sign(&good).unwrap() })),
+        ("no MAC", Some(Token { mac: Bytes::new(), ..sign(&good).unwrap() })),
         ("changed after it was signed", Some(Token { expires_ms: u64::MAX, ..sign(&good).unwrap() })),
         ("other operations", sign(&Claims { operations: others, ..good })),
         ("another container", sign(&Claims { container: block(2, 5).container(), ..good })),

@@ -1,4 +1,4 @@
-//! Blocks in one piece and in chunks, as writers send them and as they must not.
+//! Tests of valid and invalid writes, of small blocks and of blocks in chunks.
 
 use bytes::Bytes;
 use ozone_common::ErrorCode;
@@ -71,7 +71,7 @@ async fn chunks_on_their_way_together_make_one_block() {
     let node = Node::fresh().await;
     let (id, payload) = (block(1, 1), bytes(5 * (1 << 20) + 12_345, 3));
     let window = node.client.open(id).await.unwrap() as usize;
-    assert!(window >= 1 << 20, "credit for a chunk at least: {window}");
+    assert!(window >= 1 << 20, "the window must fit at least one chunk: {window}");
     let connection = node.client.connection().await;
     let mut answers = std::collections::VecDeque::new();
     for at in (0..payload.len()).step_by(256 << 10) {
@@ -118,10 +118,11 @@ async fn chunks_out_of_order_damaged_or_beyond_the_credit_are_refused() {
     let request::Op::WriteChunk(mut wrong) = chunk(damaged, 0, &part) else { unreachable!() };
     wrong.crcs[1] ^= 1;
     code(client.call(request::Op::WriteChunk(wrong), part.clone()).await, ErrorCode::Corrupt);
-    assert!(client.finish(damaged, 2 * WINDOW).await.is_err(), "what was lost on the way is not finished over");
+    assert!(client.finish(damaged, 2 * WINDOW).await.is_err(), "a block with a rejected chunk must not finish");
     client.lacks(damaged, 1).await;
 
-    // A writer that does not wait for answers: what is beyond its credit is refused, or had room meanwhile.
+    // A writer that does not wait for acknowledgments. Chunks beyond its window are refused, unless earlier ones were
+    // stored in time.
     let greedy = block(1, 3);
     client.open(greedy).await.unwrap();
     let part = bytes(2 << 20, 1);
@@ -173,14 +174,14 @@ async fn a_seal_cuts_off_the_writer_and_fixes_the_length() {
     let (id, part) = (block(1, 1), bytes(4 * WINDOW as usize, 1));
     client.open(id).await.unwrap();
     client.chunk(id, 0, &part).await.unwrap();
-    // Another client: the writer's own, or whoever recovers its lease.
+    // The seal comes from another connection: the writer's own, or that of a client that recovers its lease.
     let other = Client::new(&node.handle);
-    assert_eq!(other.seal(id, 2, None).await.unwrap(), 4 * WINDOW, "promised, and told how much there is");
+    assert_eq!(other.seal(id, 2, None).await.unwrap(), 4 * WINDOW, "a promise returns the current length");
     code(client.chunk(id, 4 * WINDOW, &part).await, ErrorCode::StaleEpoch);
     code(other.seal(id, 2, Some(5 * WINDOW)).await, ErrorCode::BlockNotFound);
     assert_eq!(other.seal(id, 2, Some(3 * WINDOW)).await.unwrap(), 3 * WINDOW);
-    assert_eq!(other.seal(id, 2, Some(3 * WINDOW)).await.unwrap(), 3 * WINDOW, "asked again, answered again");
-    assert!(other.seal(id, 2, Some(2 * WINDOW)).await.is_err(), "sealed once");
+    assert_eq!(other.seal(id, 2, Some(3 * WINDOW)).await.unwrap(), 3 * WINDOW, "a seal is idempotent");
+    assert!(other.seal(id, 2, Some(2 * WINDOW)).await.is_err(), "the sealed length cannot change");
     code(other.seal(id, 1, Some(3 * WINDOW)).await, ErrorCode::StaleEpoch);
     assert!(client.finish(id, 4 * WINDOW).await.is_err());
     let sealed = part.slice(..3 * WINDOW as usize);
@@ -188,8 +189,8 @@ async fn a_seal_cuts_off_the_writer_and_fixes_the_length() {
     assert_eq!(other.read_under(1, id, 3 * WINDOW, 5, 9).await.unwrap(), sealed.slice(5..14));
     code(other.read_under(3, id, 3 * WINDOW, 0, 1).await, ErrorCode::BlockNotFound);
     code(other.read_under(2, id, 4 * WINDOW, 0, 1).await, ErrorCode::BlockNotFound);
-    assert!(client.put(id, &bytes(10, 1)).await.is_err(), "its id is used up");
-    // A promise for a block that never came holds as well; other blocks of the container go on.
+    assert!(client.put(id, &bytes(10, 1)).await.is_err(), "the block ID cannot be reused");
+    // A promise also applies to a block that was never written. Other blocks of the container are not affected.
     code(other.seal(block(1, 2), 2, Some(1)).await, ErrorCode::BlockNotFound);
     assert!(client.put(block(1, 2), &bytes(10, 1)).await.is_err());
     client.put(block(1, 3), &bytes(10, 1)).await.unwrap();
@@ -239,7 +240,7 @@ async fn members_are_checked_against_this_datanode() {
     let stranger = ozone_common::id::DatanodeId::from_bytes([9; 16]);
     let put = PutSmall { members: vec![member(stranger)], ..node.client.put_request(block(1, 1), &payload) };
     let error = node.client.call(request::Op::PutSmall(put), payload.clone()).await.unwrap_err();
-    assert!(error.message.contains("is not among them"), "{error}");
+    assert!(error.message.contains("does not include datanode"), "{error}");
     let crcs = windows(&payload);
     let put = PutSmall {
         crcs,
