@@ -81,7 +81,7 @@ impl Store {
             Err(error) => return done(Err(error)),
         };
         let queue = if data.len() <= super::SMALL_RECORD_MAX { &volume.small } else { &volume.bulk };
-        // `known` makes the writer thread check for a tombstone and an older version.
+        // `seen_before` makes the writer thread check for a tombstone and an older version.
         let (durability, known, done) = (Durability::Disk, true, Box::new(done));
         let job = Job::Put { replica, block, epoch, crcs, data, durability, known, done };
         // If the queue refused the job, `done` has received the error.
