@@ -1,8 +1,8 @@
-//! What the core costs: a commit, a lookup, a listed key, and bytes on disk per small-file key.
+//! Benchmarks the OM's core: the time per commit, lookup and listed key, and the bytes on disk per small file.
 //!
-//! `cargo bench -p ozone-om` (arguments: number of keys).
+//! Run it with `cargo bench -p ozone-om`. The optional argument is the number of keys.
 
-#![allow(missing_docs, reason = "a program")]
+#![allow(missing_docs, reason = "a benchmark has no public API")]
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -44,8 +44,8 @@ impl World {
         let settings =
             Settings { read_token_life_ms: 60_000, inline_max: 4096, acl_enabled: false, lease_soft_limit_ms: 60_000 };
         let effects = execute(&settings, &NamespaceView::cached(&view, &self.directories), stamp, command)
-            .expect("the store reads");
-        effects.reply.expect("nothing is refused");
+            .expect("failed to read the store");
+        effects.reply.expect("the command was rejected");
         self.overlay.add(self.sequence, &effects.rows);
         self.waiting.push((self.sequence, effects.rows));
     }
@@ -55,7 +55,7 @@ impl World {
         for (_, batch) in &self.waiting {
             whole.extend(batch.clone());
         }
-        self.store.write(&whole).expect("the store writes");
+        self.store.write(&whole).expect("failed to write to the store");
         for (number, batch) in self.waiting.drain(..) {
             self.overlay.applied(number, &batch);
         }
@@ -63,13 +63,15 @@ impl World {
 }
 
 fn name(at: usize) -> KeyName {
-    KeyName::new(format!("data/set-{:04}/part-{:08}-{:016x}", at / 1000, at, at * 0x9e37_79b9)).expect("a valid key")
+    KeyName::new(format!("data/set-{:04}/part-{:08}-{:016x}", at / 1000, at, at * 0x9e37_79b9))
+        .expect("invalid key name")
 }
 
 fn main() {
     let count: usize = std::env::args().skip(1).find_map(|arg| arg.parse().ok()).unwrap_or(100_000);
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let store = Arc::new(RocksStore::open(folder.path(), TABLES, &RocksOptions::default()).expect("a store"));
+    let folder = tempfile::tempdir().expect("failed to create a temporary directory");
+    let store =
+        Arc::new(RocksStore::open(folder.path(), TABLES, &RocksOptions::default()).expect("failed to open the store"));
     let mut world = World {
         store,
         overlay: Overlay::default(),
@@ -95,7 +97,7 @@ fn main() {
             }));
             grant = (GrantId(world.sequence), container);
         }
-        let block = ContainerId::new(grant.1).and_then(|c| c.block((at % 1024) as u32)).expect("a valid block");
+        let block = ContainerId::new(grant.1).and_then(|c| c.block((at % 1024) as u32)).expect("invalid block ID");
         let started = Instant::now();
         let block = Block { id: block.get(), epoch: 1, length: 4096, crc32c: at as u32 ^ 0x5555_aaaa };
         let mut key = commit(holder, &address, name(at), vec![block], vec![grant.0]);
@@ -110,12 +112,12 @@ fn main() {
     }
     world.apply();
     println!("commit: execute {:.2} us, apply {:.2} us", spent * 1e6 / count as f64, applying * 1e6 / count as f64);
-    world.store.flush().expect("the store flushes");
+    world.store.flush().expect("failed to flush the store");
     for (table, _) in TABLES {
-        world.store.compact(*table, None, None).expect("the store compacts");
+        world.store.compact(*table, None, None).expect("failed to compact the store");
     }
     let size: u64 = std::fs::read_dir(folder.path())
-        .expect("a folder")
+        .expect("failed to list the store's directory")
         .filter_map(|entry| entry.ok())
         .filter(|entry| entry.path().extension().is_some_and(|extension| extension == "sst" || extension == "blob"))
         .map(|entry| entry.metadata().map_or(0, |meta| meta.len()))
@@ -126,13 +128,13 @@ fn main() {
     let lookups = count.min(100_000);
     for at in 0..lookups {
         lookup(&NamespaceView::uncached(&*world.store), &address, &name(at.wrapping_mul(7919) % count))
-            .expect("it is there");
+            .expect("failed to look up a key");
     }
     println!("lookup: {:.2} us", started.elapsed().as_secs_f64() * 1e6 / lookups as f64);
     let started = Instant::now();
     let (mut after, mut listed) = (bytes::Bytes::new(), 0);
     loop {
-        let page = list_keys(&NamespaceView::uncached(&*world.store), &address, after).expect("a page");
+        let page = list_keys(&NamespaceView::uncached(&*world.store), &address, after).expect("failed to list keys");
         listed += page.keys.len();
         after = page.last;
         if !page.truncated {
@@ -145,12 +147,13 @@ fn main() {
     rights(&mut world);
 }
 
-/// What it costs that rights and quotas are judged.
+/// Measures the overhead of ACL and quota checks on the creation of a key.
 fn rights(world: &mut World) {
     const FILES: usize = 100_000;
     let (free, guarded) = (bucket(world, "free", Layout::ObjectStore), bucket(world, "guarded", Layout::ObjectStore));
     let alice = Caller { user: "alice".into(), groups: vec!["dev".into()], ..Caller::default() };
-    let entries = ["user:bob:r", "group:ops:rl", "group:dev:rwlc"].map(|entry| entry.parse().expect("a valid entry"));
+    let entries =
+        ["user:bob:r", "group:ops:rl", "group:dev:rwlc"].map(|entry| entry.parse().expect("invalid ACL entry"));
     for object in [Object::Volume(guarded.volume.clone()), Object::Bucket(guarded.clone())] {
         world.run(Command::ChangeAcl { object, change: AclChange::Add(entries.to_vec()) });
     }
@@ -177,16 +180,16 @@ fn rights(world: &mut World) {
         }
     }
     let [free, guarded] = spent.map(|spent| spent * 1e6 / FILES as f64);
-    println!("create: {free:.2} us, with rights and quotas judged {guarded:.2} us");
+    println!("create: {free:.2} us, with ACL and quota checks {guarded:.2} us");
 }
 
-/// Look-ups of files right below the bucket's own directory, and ten directories down.
+/// Measures lookups of files in the bucket's root directory and at a depth of ten.
 fn paths(world: &mut World) {
     const FILES: usize = 100_000;
     let address = bucket(world, "paths", Layout::FileSystemOptimized);
     let path = |depth: usize, at: usize| {
         let above: String = (1..depth).map(|level| format!("directory-{level}-{}/", at / 1000 % (1 + level))).collect();
-        KeyName::new(format!("{above}file-{depth}-{at:08}")).expect("a valid key")
+        KeyName::new(format!("{above}file-{depth}-{at:08}")).expect("invalid key name")
     };
     for depth in [1, 10] {
         for at in 0..FILES {
@@ -203,7 +206,7 @@ fn paths(world: &mut World) {
     for depth in [1, 10, 1, 10] {
         let started = Instant::now();
         for at in 0..FILES {
-            lookup(&view, &address, &path(depth, at.wrapping_mul(7919) % FILES)).expect("it is there");
+            lookup(&view, &address, &path(depth, at.wrapping_mul(7919) % FILES)).expect("failed to look up a file");
         }
         println!("lookup at depth {depth}: {:.2} us", started.elapsed().as_secs_f64() * 1e6 / FILES as f64);
     }
@@ -211,8 +214,8 @@ fn paths(world: &mut World) {
 
 fn bucket(world: &mut World, name: &str, layout: Layout) -> Address {
     let address = Address {
-        volume: VolumeName::new("s3v").expect("a valid name"),
-        bucket: BucketName::new(name).expect("a valid name"),
+        volume: VolumeName::new("s3v").expect("invalid volume name"),
+        bucket: BucketName::new(name).expect("invalid bucket name"),
     };
     world.run(Command::CreateBucket(CreateBucket {
         address: address.clone(),

@@ -1,10 +1,12 @@
-//! Fills a key-space manager that does not run with many keys: for tests of size, where RPC would take hours.
+//! Bulk-loads keys into a stopped OM, for scale tests in which creating the keys by RPC would take hours.
 //!
 //! ```text
-//!  names 0, 1, 2, … ─▶ threads write sorted files, a million rows each ─▶ the store takes them over, with the bucket's usage ─▶ the group's new state
+//!  key names 0, 1, 2, … ─▶ threads write sorted files of a million rows each
+//!    ─▶ the store ingests the files and updates the bucket's usage ─▶ the result becomes the group's new state
 //! ```
-//! Keys are empty objects, so that they can be read, listed and deleted like all others and no block is missing anywhere. Their rows are as long, and compress
-//! as badly, as those of small files: a checksum of eight bytes stands in the place of a block.
+//! The keys are empty objects, so they can be read, listed and deleted like any other key, and no block is missing.
+//! Their rows have the size and the poor compressibility of small files' rows, because an eight-byte checksum replaces
+//! the block reference.
 
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
@@ -33,45 +35,46 @@ use crate::server::{member_config, open_member, store_options};
 use crate::tables::key::{self, ChecksumRow, KeyRow};
 use crate::tables::{TABLES, encode, usage};
 
-/// Rows of one file: some 60 MB.
+/// Number of rows per sorted file, about 60 MB.
 const FILE_ROWS: u64 = 1 << 20;
-/// `binary/octet-stream`, as uploads without a type have it.
+/// The code of `binary/octet-stream`, the content type of uploads that specify none.
 const CONTENT_TYPE: u32 = 2;
-/// CRC64NVME, as S3 clients send it.
+/// The code of CRC64NVME, the checksum algorithm that S3 clients use.
 const CHECKSUM: u32 = 3;
 
-/// What to fill in.
+/// The keys that [`fill`] creates, and how it writes them.
 pub struct Fill<'a> {
-    /// The volume; made where it is absent.
+    /// The volume, which is created if it does not exist.
     pub volume: VolumeName,
-    /// The bucket, likewise.
+    /// The bucket, which is created if it does not exist.
     pub bucket: BucketName,
-    /// How many keys.
+    /// Number of keys to create.
     pub keys: u64,
-    /// The name of each, by number; ascending.
+    /// Returns the name of the key with the given index. Names must ascend with the index.
     pub name: &'a (dyn Fn(u64) -> Bytes + Sync),
-    /// Threads that write files.
+    /// Number of threads that write sorted files.
     pub threads: usize,
-    /// Told how many keys are written.
+    /// Called with the number of keys written so far.
     pub progress: &'a (dyn Fn(u64) + Sync),
 }
 
-/// Fills the OM of `config`, whose folder is made where it is absent.
+/// Loads keys into the OM that `config` describes. Creates the OM's data directory if it does not exist.
 ///
 /// # Errors
-/// An OM that runs or has other members; keys that are there already; the disk's. The state is then as before.
+/// Fails if the OM is running, its group has other members, a key already exists in the range of names, or the disk
+/// fails. No keys are loaded in that case.
 pub async fn fill(config: &Config, secret: &ClusterSecret, env: &Env, fill: Fill<'_>) -> Result<(), Error> {
     config.validate()?;
     let address = Address { volume: fill.volume.clone(), bucket: fill.bucket.clone() };
     make_bucket(config, secret, env, &address).await?;
     let found = identity::load(env, &config.data, "OM", secret.cluster)?;
-    let identity = found.ok_or_else(|| Error::internal("the OM's folder has no identity"))?;
+    let identity = found.ok_or_else(|| Error::internal("the OM's data directory has no identity file"))?;
     let group = member_config(config, config.rpc_bind.clone()).group(secret.cluster, &identity);
     let load = |store: &RocksStore, first, folder: &Path| Ok(load(&fill, &address, store, first, folder)?);
     bulk::load(&group, env, &store_options(config), load)
 }
 
-/// Has the OM run for a moment: it makes its folder, and the bucket.
+/// Runs the OM briefly to create its data directory and the bucket.
 async fn make_bucket(config: &Config, secret: &ClusterSecret, env: &Env, address: &Address) -> Result<(), Error> {
     let stopped = CancellationToken::new();
     let member = open_member(config, config.rpc_bind.clone(), secret, env, Default::default(), stopped.clone()).await?;
@@ -109,7 +112,7 @@ fn load(fill: &Fill<'_>, address: &Address, store: &RocksStore, first: Stamp, fo
         {
             let (found, _) = found?;
             let name = String::from_utf8_lossy(key::split(&found)?.1).into_owned();
-            return Err(Error::invalid(format!("bucket `{address}` has key `{name}` already")).into());
+            return Err(Error::invalid(format!("bucket `{address}` already has key `{name}`")).into());
         }
     }
     let kind = TABLES.iter().find(|(table, _)| *table == key::TABLE).map_or(TableOptions::Rows, |(_, kind)| *kind);
@@ -139,7 +142,7 @@ fn load(fill: &Fill<'_>, address: &Address, store: &RocksStore, first: Stamp, fo
     std::thread::scope(|scope| -> Result<(), Stop> {
         let threads: Vec<_> = (0..fill.threads.max(1)).map(|_| scope.spawn(work)).collect();
         threads.into_iter().try_for_each(|thread| {
-            let panicked = |_| Err(Error::internal("a thread that wrote rows panicked").into());
+            let panicked = |_| Err(Error::internal("failed to load keys: a writer thread panicked").into());
             thread.join().unwrap_or_else(panicked)
         })
     })?;
@@ -153,7 +156,7 @@ fn load(fill: &Fill<'_>, address: &Address, store: &RocksStore, first: Stamp, fo
     Ok(Loaded { commands: fill.keys, digest: whole.finalize(), rows })
 }
 
-/// The row of an empty object; what of a small file's is random is so here.
+/// Returns the encoded row of an empty object. Fields that look random in a small file's row are pseudorandom here.
 fn value(first: Stamp, n: u64) -> Vec<u8> {
     let random =
         |salt: u64| (n + 1).wrapping_mul(salt).rotate_left(31).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes();

@@ -1,4 +1,4 @@
-//! Settings of the key-space manager; the default is a working development node.
+//! The OM's settings. The defaults describe a working development node.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,72 +13,76 @@ use serde::{Deserialize, Serialize};
 use crate::background::notify::{kafka, webhook};
 use crate::core::Settings;
 
-/// Thrice the time after which writers renew.
+/// Minimum of `lease_soft_limit`: three times the interval at which writers renew their leases.
 const LEASE_LIMIT_MIN_MS: u64 = 60_000;
 
-/// LIMIT: below it every few hundred changes would be a file of their own.
+/// LIMIT: minimum of `store_memory`. With less, the store would flush a new file every few hundred changes.
 const STORE_MEMORY_MIN: u64 = 16 << 20;
 
-/// The section `om`.
+/// Settings of the Ozone Manager (OM), in the section `om`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Where clients and gateways call; port 0 = any free one.
+    /// Address on which the OM accepts RPCs from clients and gateways. Port 0 selects a free port.
     pub rpc_bind: String,
-    /// Where metrics and health are served.
+    /// Address of the HTTP server for metrics and health checks.
     pub http_bind: String,
-    /// This role's own folder.
+    /// Directory in which the OM stores its data.
     pub data: PathBuf,
-    /// Addresses (`rpc_bind`) of all members of the group, where there are several: how they find each other.
+    /// The `rpc_bind` addresses of all OMs in the group, which they use to find each other. Leave it empty for a single
+    /// OM.
     pub members: Vec<String>,
-    /// The container manager's members.
+    /// Addresses of all SCMs.
     pub scm_addresses: Vec<String>,
-    /// Users who may do everything.
+    /// Users with administrator privileges, which allow every operation.
     pub admins: Vec<String>,
-    /// Whether volumes, buckets and keys have lists of rights that are in force. Without it every user may use all of them.
+    /// Whether the OM enforces the ACLs of volumes, buckets and keys. If false, every user can access all of them.
     pub acl_enabled: bool,
-    /// How keys of a new bucket are kept where its maker does not say: `RATIS/THREE`, or an erasure code such as `EC/rs-6-3-1024k`.
+    /// Default replication of new buckets: `RATIS/THREE`, or an erasure code such as `EC/rs-6-3-1024k`.
     pub replication: String,
-    /// How long a grant of blocks lives unless it is renewed.
+    /// Time after which a block grant expires unless the writer renews it.
     pub grant_ttl: TimeSpan,
-    /// Block ids fetched from the SCM ahead, for small blocks.
+    /// Number of block IDs that the OM prefetches from the SCM for blocks of up to 1 MiB.
     pub pool_small_blocks: u32,
-    /// The same for blocks of more than 1 MiB.
+    /// Number of block IDs that the OM prefetches from the SCM for blocks larger than 1 MiB.
     pub pool_large_blocks: u32,
-    /// How long ids fetched ahead are good.
+    /// Time after which the OM discards prefetched block IDs.
     pub pool_ttl: TimeSpan,
-    /// How long a token for reading lives; blocks are freed no earlier than that after their delete.
+    /// Time for which a read token is valid. The blocks of a deleted key are kept for at least this long.
     pub read_token_ttl: TimeSpan,
-    /// How long a running download may keep the blocks of an overwritten or deleted key, beyond `read_token_ttl`.
+    /// Maximum time beyond `read_token_ttl` for which a running download can keep the blocks of an overwritten or
+    /// deleted key.
     pub read_lease_max: TimeSpan,
-    /// How long a container's locations are taken as known.
+    /// Time for which the OM caches the locations of a container's replicas.
     pub location_cache_ttl: TimeSpan,
-    /// Largest value that travels inside a commit, where a bucket may have such.
+    /// Maximum size of an object that is stored in the OM instead of on datanodes, if its bucket allows inline values.
     pub inline_max: ByteSize,
-    /// Memory for the store, taken as needed, whatever the number of keys: blocks read, indexes, filters, and rows not yet written to files. With 1 GiB for 100
-    /// million keys a key is found by one read of the disk.
+    /// Maximum memory for the store's block cache, indexes, filters and write buffers. It is allocated on demand, and
+    /// the limit holds for any number of keys. With 1 GiB per 100 million keys, a lookup needs one disk read.
     pub store_memory: ByteSize,
-    /// Disk space kept back, so that deletes still work when the disk is full.
+    /// Disk space that is reserved so that deletes still work when the disk is full.
     pub disk_reserve: ByteSize,
-    /// Who can be told what happens to keys, such as `indexer = "http://10.0.0.7:8080/events"`. Buckets name them at the end of an ARN.
+    /// Webhooks that can receive bucket event notifications, such as `indexer = "http://10.0.0.7:8080/events"`. A
+    /// bucket selects a webhook by using its name as the last part of an ARN.
     pub webhooks: BTreeMap<String, String>,
-    /// Topics of Kafka for the same, by their brokers: `lake = "10.0.0.8:9092,10.0.0.9:9092/events"`. No name is also a webhook's.
+    /// Kafka topics that can receive bucket event notifications, such as `lake = "10.0.0.8:9092,10.0.0.9:9092/events"`.
+    /// The names must differ from the names in `webhooks`.
     pub kafka_topics: BTreeMap<String, String>,
-    /// Users of groups that lists of rights name, such as `dev = ["alice", "bob"]`.
+    /// The users of each group that ACLs refer to, such as `dev = ["alice", "bob"]`.
     pub groups: BTreeMap<String, Vec<String>>,
-    /// How long the writer of an open file is silent before somebody else may append to it,
+    /// Time without a lease renewal after which another writer may append to an open file.
     pub lease_soft_limit: TimeSpan,
-    /// and before the file is closed as it was synced last.
+    /// Time without a lease renewal after which the OM closes an open file at its last synced length.
     pub lease_hard_limit: TimeSpan,
-    /// How long a multipart upload may take; after that it is aborted. 0s = as long as it likes.
+    /// Time after which the OM aborts an incomplete multipart upload. 0s disables the limit.
     pub multipart_upload_ttl: TimeSpan,
-    /// How long what `ozone fs` and `ozone sh` delete stays in the trash at least; 0s = there is none.
+    /// Minimum time for which keys deleted by `ozone fs` and `ozone sh` stay in the trash. 0s disables the trash.
     pub trash_interval: TimeSpan,
-    /// What an empty folder is to become.
-    #[serde(skip)] // a flag of the command
+    /// How the OM starts if its data directory is empty.
+    #[serde(skip)] // Set by a command-line flag.
     pub beginning: Beginning,
-    /// Whether connections are authenticated in full; without it only loopback addresses are bound.
-    #[serde(skip)] // `security.enabled`, which all roles share
+    /// Whether all connections must authenticate. If false, the OM binds only to loopback addresses.
+    #[serde(skip)] // Copied from `security.enabled`, which all roles share.
     pub security_enabled: bool,
 }
 
@@ -117,18 +121,18 @@ impl Default for Config {
 }
 
 impl Config {
-    /// The groups that a user belongs to.
+    /// Returns the groups that `user` belongs to.
     pub fn groups_of(&self, user: &str) -> Vec<String> {
         let has = |users: &&Vec<String>| users.iter().any(|member| member == user);
         self.groups.iter().filter(|(_, users)| has(users)).map(|(group, _)| group.clone()).collect()
     }
 
-    /// Whether users have to prove who they are, and may then use everybody's files all the same.
+    /// Returns whether users must authenticate but ACLs are off, so that every user can still access all files.
     pub(crate) fn is_secured_without_acls(&self) -> bool {
         self.security_enabled && !self.acl_enabled
     }
 
-    /// What changes are judged by.
+    /// Returns the settings that the core needs to execute commands.
     pub fn settings(&self) -> Settings {
         Settings {
             read_token_life_ms: self.read_token_ttl.as_millis(),
@@ -138,40 +142,40 @@ impl Config {
         }
     }
 
-    /// The replication of a bucket's maker; empty is the default.
+    /// Parses the replication requested for a new bucket. An empty string selects the configured default.
     ///
     /// # Errors
-    /// `InvalidArgument` for what no bucket can have.
+    /// `InvalidArgument` if the value is not a valid replication for a bucket.
     pub fn bucket_replication(&self, asked: &str) -> Result<Replication, Error> {
         Replication::asked(if asked.is_empty() { &self.replication } else { asked })
     }
 
-    /// Checks the settings as a whole.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// `InvalidArgument` that names the setting and what would be right.
+    /// `InvalidArgument`, with a message that names the invalid setting and its allowed values.
     pub fn validate(&self) -> Result<(), Error> {
         check_address("om.rpc_bind", &self.rpc_bind, &self.members)?;
         if self.grant_ttl.as_millis() < 2 * CLOCK_SKEW_MS {
-            return Err(Error::invalid("om.grant_ttl: at least 60s are needed, since tokens end 30s earlier"));
+            return Err(Error::invalid("om.grant_ttl: must be at least 60s, because write tokens expire 30s earlier"));
         }
         if self.read_token_ttl.as_millis() < 1000 {
-            return Err(Error::invalid("om.read_token_ttl: at least 1s is needed"));
+            return Err(Error::invalid("om.read_token_ttl: must be at least 1s"));
         }
         if self.lease_soft_limit.as_millis() < LEASE_LIMIT_MIN_MS {
-            return Err(Error::invalid("om.lease_soft_limit: at least 60s are needed, since writers renew every 20s"));
+            return Err(Error::invalid("om.lease_soft_limit: must be at least 60s, because writers renew every 20s"));
         }
         if self.lease_hard_limit < self.lease_soft_limit {
-            return Err(Error::invalid("om.lease_hard_limit: at least om.lease_soft_limit"));
+            return Err(Error::invalid("om.lease_hard_limit: must be at least om.lease_soft_limit"));
         }
         if self.store_memory.get() < STORE_MEMORY_MIN {
-            return Err(Error::invalid("om.store_memory: at least 16MiB are needed"));
+            return Err(Error::invalid("om.store_memory: must be at least 16MiB"));
         }
         if self.inline_max.get() > INLINE_LENGTH_MAX as u64 {
-            return Err(Error::invalid(format!("om.inline_max: at most {INLINE_LENGTH_MAX} bytes are possible")));
+            return Err(Error::invalid(format!("om.inline_max: must be at most {INLINE_LENGTH_MAX} bytes")));
         }
         if self.pool_small_blocks == 0 || self.pool_large_blocks == 0 {
-            return Err(Error::invalid("om.pool_small_blocks and om.pool_large_blocks: at least 1 is needed"));
+            return Err(Error::invalid("om.pool_small_blocks and om.pool_large_blocks: must be at least 1"));
         }
         if let Err(error) = self.bucket_replication("") {
             return Err(error.context("om.replication"));
@@ -182,11 +186,11 @@ impl Config {
         for (name, address) in &self.kafka_topics {
             kafka::parse(address).map_err(|error| error.context(format!("om.kafka_topics.{name}")))?;
             if self.webhooks.contains_key(name) {
-                return Err(Error::invalid(format!("om.kafka_topics.{name}: om.webhooks has this name too")));
+                return Err(Error::invalid(format!("om.kafka_topics.{name}: the name is already used in om.webhooks")));
             }
         }
         if self.scm_addresses.is_empty() {
-            return Err(Error::invalid("om.scm_addresses: at least one address is needed"));
+            return Err(Error::invalid("om.scm_addresses: must contain at least one address"));
         }
         Ok(())
     }

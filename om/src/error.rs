@@ -1,4 +1,4 @@
-//! From the core's and the store's errors to the one that crosses process boundaries.
+//! Converts errors of the core and the store to [`Error`], the type that RPC responses carry.
 
 use ozone_common::{Error, ErrorCode, RetryClass};
 
@@ -13,12 +13,13 @@ impl From<Stop> for Error {
     }
 }
 
-/// A store that cannot be read. Another member may serve; this one cannot.
+/// Logs a failed read of the store and converts it to a retryable error, because another member may be able to serve
+/// the request.
 pub(crate) fn store(error: &ozone_kvstore::Error) -> Error {
-    tracing::error!(%error, "the store of the key-space manager cannot be read");
+    tracing::error!(%error, "failed to read the OM's store");
     let code = match error {
         ozone_kvstore::Error::Corrupt { .. } => ErrorCode::Corrupt,
         _ => ErrorCode::Internal,
     };
-    Error::new(code, format!("the OM's store: {error}")).with_retry(RetryClass::Same)
+    Error::new(code, format!("failed to read the OM's store: {error}")).with_retry(RetryClass::Same)
 }

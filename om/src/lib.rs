@@ -1,8 +1,13 @@
-//! Key-space manager: volumes, buckets, keys, uploads, secrets and block grants.
+//! The Ozone Manager (OM), which stores volumes, buckets, keys, uploads, secrets and block grants.
 //!
-//! A change goes `service` (decode, authorise) → `prepare` (settle names, identity, blocks) → the replicated log, where `core` decides what it
-//! does to the `tables`. Reads go `service` → `core` on the applied rows after a read barrier. `background` loops free what was
-//! deleted and end grants. docs/internals/namespace.md tells the whole.
+//! A write request passes through these modules:
+//!
+//! 1. `service` decodes and authorizes the request.
+//! 2. `prepare` validates its names and blocks, and determines the caller's identity.
+//! 3. The replicated log executes the command in `core`, which computes the changes to the `tables`.
+//!
+//! A read request waits for a read barrier, and then `core` reads the applied rows. The loops in `background` free
+//! deleted data and expire grants. See docs/internals/namespace.md for the design.
 
 mod background;
 mod blocks;

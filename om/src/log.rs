@@ -1,4 +1,4 @@
-//! What the service needs of the replicated log, so that it can be tested without one.
+//! The service's interface to the replicated log. Tests implement it without a Raft group.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -14,31 +14,32 @@ use ozone_proto::consensus::v1::{Group as GroupReply, GroupCommand};
 use crate::core::Core;
 use crate::core::command::{Change, Command};
 
-/// The replicated log with its store.
+/// The replicated log and the store to which its entries are applied.
 pub trait Log: Send + Sync + 'static {
-    /// Executes a change, once per call; answers after it is durable and applied.
+    /// Executes a client's command and returns the reply once its effects are durable and applied. A retry of the same
+    /// `call` is not executed again.
     fn propose(&self, call: Call, change: Change) -> impl Future<Output = Result<Bytes, Error>> + Send;
-    /// The same for a background loop.
+    /// Executes a command of a background loop. Unlike [`Log::propose`], it does not deduplicate retries.
     fn propose_internal(&self, command: Command) -> impl Future<Output = Result<Bytes, Error>> + Send;
-    /// After it the store shows everything answered before it was called.
+    /// Waits until the store contains every change that was acknowledged before this call.
     fn read_barrier(&self) -> impl Future<Output = Result<(), Error>> + Send;
-    /// The applied rows. To be asked for by each request.
+    /// Returns the store with the applied rows. Call it for each request instead of keeping the result.
     fn store(&self) -> Arc<dyn Store>;
-    /// The store was found damaged: this member leaves where others of the group can go on.
+    /// Reports corruption in the store. This member leaves the group if the other members can continue without it.
     fn report_damage(&self, found: &str);
-    /// How the group stands.
+    /// Returns this member's view of the group, such as the term and whether it is the leader.
     fn state(&self) -> GroupState;
     /// Returns the group's time, if the log keeps one.
     fn time(&self) -> Option<GroupTime> {
         None
     }
-    /// Supplies the SCM's time as a second opinion on this member's clock.
+    /// Supplies the SCM's time as an independent check of this member's clock.
     fn witness_time(&self, _time_ms: u64) {}
-    /// Returns what is wrong with the group's members and time.
+    /// Returns the current problems with the group's members and time.
     fn problems(&self) -> Problems {
         Problems::default()
     }
-    /// Carries out what an admin asks of the group.
+    /// Executes an admin command on the group.
     fn administer(&self, command: GroupCommand) -> impl Future<Output = Result<GroupReply, Error>> + Send;
 }
 

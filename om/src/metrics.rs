@@ -1,35 +1,35 @@
-//! Metrics of the key-space manager. Handles are made once: a call looks up no name.
+//! The OM's metrics. The handles are created once, so that a request needs no lookup by metric name.
 
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
 use crate::prepare::action::Action;
 
-/// Handles per operation.
+/// The metrics of one operation.
 pub(crate) struct OpMetrics {
-    /// Answered with success.
+    /// Number of calls that succeeded.
     pub done: Counter,
-    /// Refused or failed.
+    /// Number of calls that were rejected or failed.
     pub failed: Counter,
-    /// From the call's arrival to its answer.
+    /// Time from the arrival of a call to its response.
     pub seconds: Histogram,
 }
 
-/// All handles.
+/// The handles of the OM's metrics.
 pub(crate) struct Metrics {
     ops: Vec<OpMetrics>,
-    /// Tokens made.
+    /// Number of block tokens issued.
     pub tokens: Counter,
-    /// Grants asked of the SCM because the pool had none.
+    /// Number of grants that needed a request to the SCM because the pool had no suitable blocks.
     pub pool_misses: Counter,
-    /// Blocks in the pool.
+    /// Number of block IDs in the pool.
     pub pool_blocks: Gauge,
-    /// Lookups that had to ask the SCM for locations.
+    /// Number of lookups that had to request container locations from the SCM.
     pub location_misses: Counter,
-    /// Containers with known locations.
+    /// Number of containers in the location cache.
     pub locations: Gauge,
-    /// Blocks handed to the SCM for deletion.
+    /// Number of blocks sent to the SCM for deletion.
     pub purged_blocks: Counter,
-    /// Grants ended because their time was over.
+    /// Number of grants that expired.
     pub expired_grants: Counter,
 }
 
@@ -52,7 +52,7 @@ impl Metrics {
         }
     }
 
-    /// Handles of an operation.
+    /// Returns the metrics of an operation.
     pub fn op(&self, action: Action) -> Option<&OpMetrics> {
         self.ops.get(action as usize)
     }

@@ -1,4 +1,5 @@
-//! What the bench at 100 million keys shows (docs/benchmarks-om.md), in small: costs do not follow the number of keys.
+//! Checks that the cost per key does not grow with the number of keys. These tests are small versions of the benchmark
+//! with 100 million keys (docs/benchmarks-om.md).
 
 use std::ops::Bound;
 use std::path::Path;
@@ -30,17 +31,17 @@ use crate::server::open_member;
 use crate::tables::grant::GrantRange;
 use crate::tables::{TABLES, key, usage};
 
-/// Bytes of a small file's key on disk, with everything else that it costs.
+/// Maximum bytes on disk per small file, including all overhead.
 const KEY_BYTES_MAX: f64 = 130.0;
-/// A fraction of what the many keys' rows take.
+/// The store's memory limit, which is a fraction of the size of the larger test's rows.
 const MEMORY: usize = 16 << 20;
 
-/// As good as random.
+/// Returns a pseudorandom hash of `n`.
 fn scatter(n: u64) -> u64 {
     checksum(CrcAlgorithm::Crc64Nvme, &n.to_be_bytes())
 }
 
-/// A name of 40 characters.
+/// Returns the 40-character name of key `n`.
 fn name(n: u64) -> Bytes {
     format!("freon/{n:010}-{:016x}{:07x}", scatter(n), scatter(!n) >> 36).into()
 }
@@ -73,7 +74,7 @@ async fn open(folder: &Path) -> Member<Core> {
     member
 }
 
-/// The store of a stopped OM, with its memory.
+/// Opens the store of a stopped OM, and returns the store and its memory budget.
 fn open_store(folder: &Path) -> (RocksStore, Memory) {
     let stores = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let store = stores.filter(|path| path.file_name().unwrap().to_str().unwrap().starts_with("store")).max().unwrap();
@@ -83,7 +84,7 @@ fn open_store(folder: &Path) -> (RocksStore, Memory) {
     (RocksStore::open(&store, &tables, &options).unwrap(), memory)
 }
 
-/// Blocks fetched for a page of 1,000 keys, the mean of some from anywhere on.
+/// Returns the mean number of data blocks read for a page of 1,000 keys, over pages that start at random keys.
 fn page_blocks(store: &RocksStore, bucket: BucketId, keys: u64) -> f64 {
     let page = |n| {
         let from = key::key(bucket, &name(scatter(n) % (keys - 1000)));
@@ -105,15 +106,15 @@ async fn a_key_costs_as_much_among_many_as_among_few() {
         let bucket = BucketId(find_bucket(&store, &address()).unwrap().id);
         assert_eq!(usage::get(&store, bucket, DirectoryId::ROOT).unwrap().keys, keys);
         let on_disk = store.table_bytes(key::TABLE).unwrap() as f64 / keys as f64;
-        assert!(on_disk <= KEY_BYTES_MAX, "{on_disk} bytes for each of {keys} keys");
+        assert!(on_disk <= KEY_BYTES_MAX, "{on_disk} bytes per key with {keys} keys");
 
         let get = |n| store.get(key::TABLE, &key::key(bucket, &name(scatter(n) % keys))).unwrap().unwrap();
         let mut blocks: Vec<u64> = (0..6000).map(|n| fetched(|| get(n)).1.data).collect();
         blocks.sort_unstable();
         let p99 = blocks[blocks.len() * 99 / 100];
-        assert!(p99 <= 1, "{p99} data blocks for a key among {keys}");
+        assert!(p99 <= 1, "{p99} data blocks per lookup with {keys} keys");
         let page = page_blocks(&store, bucket, keys);
-        assert!(page <= 1.0 + 1000.0 * on_disk.max(100.0) / 4096.0, "{page} blocks for a page among {keys}");
+        assert!(page <= 1.0 + 1000.0 * on_disk.max(100.0) / 4096.0, "{page} blocks per page with {keys} keys");
         let used = memory.usage().0;
         assert!(used <= MEMORY + (1 << 20), "{used} bytes of memory for {keys} keys");
     }
@@ -158,7 +159,7 @@ async fn a_filled_om_is_whole_and_goes_on() {
     }
 }
 
-/// Commits of small files as a gateway sends them: with blocks of grants, and answers kept for repeats.
+/// Commits small files as a gateway does: the blocks come from grants, and the replies are stored for retries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bytes_on_disk_of_a_small_files_key() {
     const KEYS: u64 = 20 * 1024;
@@ -220,5 +221,5 @@ async fn bytes_on_disk_of_a_small_files_key() {
         })
         .sum();
     let each = whole as f64 / KEYS as f64;
-    assert!((50.0..KEY_BYTES_MAX).contains(&each), "{each} bytes");
+    assert!((50.0..KEY_BYTES_MAX).contains(&each), "{each} bytes per key");
 }

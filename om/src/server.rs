@@ -1,4 +1,4 @@
-//! Puts an OM together: listeners, service, loops; and takes it down in order.
+//! Starts the OM's listeners, service and background loops, and shuts them down in order.
 
 use std::sync::Arc;
 
@@ -29,23 +29,24 @@ use crate::tables::{LAYOUT, TABLES};
 
 pub use ozone_rpc::startup::ManagerHandle as Handle;
 
-/// What sessions' proofs are bound to.
+/// The service name to which the credentials of RPC sessions are bound.
 const SESSIONS: &str = "om.Sessions";
-/// What proofs of members of the group are bound to.
+/// The service name to which the credentials of group members are bound.
 const MEMBERS: &str = "om.Members";
 
-/// Makes the folder of a new group's first member; leaves one that is a member's already as it is. Others join it ([`Config::beginning`]).
+/// Initializes the data directory of a new group's first member. A directory that already belongs to a member is left
+/// unchanged. The other members join the group later ([`Config::beginning`]).
 ///
 /// # Errors
-/// A folder of another cluster or role, or the disk's.
+/// Fails if the directory belongs to another cluster or role, or on a disk error.
 pub fn init(config: &Config, secret: &ClusterSecret, env: &Env) -> Result<(), Error> {
     identity::found(env, &config.data, "OM", secret.cluster).map(|_| ())
 }
 
-/// Prepares an empty folder for `--init` without ever founding a second group; see [`network::init`].
+/// Prepares an empty data directory for `--init`, and never creates a second group. See [`network::init`].
 ///
 /// # Errors
-/// As [`network::init`].
+/// Returns the errors of [`network::init`].
 pub async fn init_member(
     config: &Config,
     secret: &ClusterSecret,
@@ -55,19 +56,22 @@ pub async fn init_member(
     network::init(&member_config(config, config.rpc_bind.clone()), secret, env, founding).await
 }
 
-/// Makes this stopped member the only voter of its group; see [`network::recover`].
+/// Makes this stopped member the only voter of its group. See [`network::recover`].
 ///
 /// # Errors
-/// As [`network::recover`].
+/// Returns the errors of [`network::recover`].
 pub async fn recover(config: &Config, secret: &ClusterSecret, env: &Env) -> Result<String, Error> {
     network::recover(&member_config(config, config.rpc_bind.clone()), secret, env).await
 }
 
-/// Starts an OM on the state in its folder, made where that is absent or empty.
+/// Starts an OM on the state in its data directory. Creates the state if the directory is missing or empty.
 ///
 /// # Errors
-/// Settings that cannot work, ports in use, a folder of another cluster or role or in use, damage to what was acknowledged: one line each, and nothing
-/// was changed.
+/// Fails with a one-line message, and without changing any state, if:
+/// - the settings are invalid,
+/// - a port or the directory is in use,
+/// - the directory belongs to another cluster or role, or
+/// - acknowledged data is corrupt.
 pub async fn start(
     config: Config,
     secret: ClusterSecret,
@@ -77,10 +81,11 @@ pub async fn start(
     config.validate()?;
     if config.is_secured_without_acls() {
         tracing::warn!(
-            "`security.enabled` is set but `om.acl_enabled` is not: any holder of a delegation token can read, change and delete all files"
+            "`security.enabled` is set but `om.acl_enabled` is not: any holder of a delegation token can read, \
+             change and delete all files"
         );
     }
-    // ORDER: before anything that counts takes its handles.
+    // ORDER: install the recorder before any component creates its metric handles.
     install_metrics();
     let listeners = Listeners::bind(&config.rpc_bind, &config.http_bind, config.security_enabled).await?;
     let scm = Arc::new(ScmClient::connect(config.scm_addresses.clone(), secret.clone(), env.clone())?);
@@ -95,17 +100,17 @@ pub async fn start(
     if started.is_err()
         && let Err(error) = group.close().await
     {
-        tracing::warn!(%error, "the OM's state was not closed in order");
+        tracing::warn!(%error, "failed to close the OM's log and store after a failed start");
     }
     started
 }
 
-/// How the store is opened: one setting bounds its memory.
+/// Returns the store's options. `om.store_memory` limits all of the store's memory.
 pub(crate) fn store_options(config: &Config) -> RocksOptions {
     RocksOptions { memory: Memory::of(config.store_memory.get() as usize), ..RocksOptions::default() }
 }
 
-/// The OM's member, which others reach at `address`.
+/// Returns the configuration of this OM as a group member that the other members reach at `address`.
 pub(crate) fn member_config(config: &Config, address: String) -> MemberConfig {
     MemberConfig {
         name: "om",
@@ -121,7 +126,7 @@ pub(crate) fn member_config(config: &Config, address: String) -> MemberConfig {
     }
 }
 
-/// Opens the OM's member of its group, replaying its log.
+/// Opens this OM's member of the group and replays its log.
 pub(crate) async fn open_member(
     config: &Config,
     address: String,
@@ -133,7 +138,7 @@ pub(crate) async fn open_member(
     open_member_on(None, config, address, secret, env, wakers, stopped).await
 }
 
-/// Opens the member, which answers on `listener` while the group is being founded.
+/// Opens the member like [`open_member`], and also serves requests on `listener` while the group is being created.
 async fn open_member_on(
     listener: Option<&TcpListener>,
     config: &Config,
@@ -157,10 +162,10 @@ async fn open_member_on(
     .await
 }
 
-/// Serves on top of an open log. `close` runs after everything else has ended.
+/// Starts the service and the background loops on an open log. `close` runs after all other tasks have stopped.
 ///
 /// # Errors
-/// A store of another layout version.
+/// Fails if the local address of a listener cannot be read.
 pub(crate) async fn serve<L: Log>(
     config: Config,
     secret: ClusterSecret,
@@ -193,11 +198,11 @@ pub(crate) async fn serve<L: Log>(
     let warnings = Arc::new(move || group.log.problems().warnings);
     let status = status_http::serve_with_warnings(listeners.status, ready(om), warnings, shutdown.clone());
     track_status_server("OM", &tasks, status);
-    tracing::info!(%rpc_address, %http_address, %cluster, "OM serves");
+    tracing::info!(%rpc_address, %http_address, %cluster, "OM started");
     Ok(Handle::new(rpc_address, http_address, tasks, shutdown, close))
 }
 
-/// Ready: leads, or follows a leader.
+/// Returns the readiness check. The OM is ready if it is the leader or follows one, and has not detected a rollback.
 fn ready<L: Log>(om: Arc<Om<L>>) -> status_http::Ready {
     Arc::new(move || om.log.problems().reasons(om.log.state()).into_iter().chain(om.fence.behind()).collect())
 }

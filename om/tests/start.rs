@@ -1,4 +1,5 @@
-//! The whole OM on a folder: what was answered is there after a restart, after a kill, and a second start on the folder is refused.
+//! Tests a complete OM on a real data directory. Acknowledged writes must survive a restart and a kill, and a second OM
+//! must not start on the same directory.
 
 use std::path::Path;
 use std::time::Duration;
@@ -29,7 +30,7 @@ fn config(folder: &Path) -> Config {
         data: folder.to_path_buf(),
         rpc_bind: "127.0.0.1:0".into(),
         http_bind: "127.0.0.1:0".into(),
-        // Nobody is there: nothing here needs blocks.
+        // No SCM listens at this address, because these tests need no blocks.
         scm_addresses: vec!["127.0.0.1:1".into()],
         ..Config::default()
     }
@@ -80,15 +81,17 @@ impl Running {
         .await
     }
 
-    /// Every key and its value.
+    /// Returns all keys and their values.
     async fn contents(&self) -> Vec<(Bytes, Bytes)> {
         let list = om::ListKeys { bucket: address(), limit: 1000, ..Default::default() };
-        let Reply::Keys(page) = self.call(Op::ListKeys(list)).await.unwrap() else { panic!("not a page of keys") };
+        let Reply::Keys(page) = self.call(Op::ListKeys(list)).await.unwrap() else { panic!("expected a page of keys") };
         let mut found = Vec::new();
         for info in page.keys {
             let lookup =
                 om::LookupKey { bucket: address(), key: info.key.clone(), want_data: true, ..Default::default() };
-            let Reply::KeyFound(one) = self.call(Op::LookupKey(lookup)).await.unwrap() else { panic!("not a key") };
+            let Reply::KeyFound(one) = self.call(Op::LookupKey(lookup)).await.unwrap() else {
+                panic!("expected a key")
+            };
             found.push((info.key, one.inline));
         }
         found
@@ -96,7 +99,7 @@ impl Running {
 
     async fn stop(self) {
         self.shutdown.cancel();
-        tokio::time::timeout(DEADLINE, self.handle.join()).await.expect("it stops").unwrap();
+        tokio::time::timeout(DEADLINE, self.handle.join()).await.expect("the OM did not stop in time").unwrap();
     }
 }
 

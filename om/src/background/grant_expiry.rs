@@ -1,4 +1,5 @@
-//! Ends grants whose time is over, by a logged command. The clock only proposes; execute compares with the time in the log.
+//! Ends expired grants with a logged command. The loop only proposes candidates: the core checks each grant again
+//! against the time in the log.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -15,16 +16,16 @@ use crate::service::Om;
 use crate::tables::decode;
 use crate::tables::grant::{self, GrantRow};
 
-/// LIMIT: grants ended by one command.
+/// LIMIT: maximum number of grants that one command expires.
 const GRANTS_MAX: usize = 64;
-/// LIMIT: expired grants that one scan collects.
+/// LIMIT: maximum number of expired grants that one scan collects.
 const SCAN_MAX: usize = 1 << 16;
 /// The pause between scans is at least this multiple of a scan's duration.
 const SCAN_PAUSE_FACTOR: u64 = 50;
-/// Ends of grants are gathered over so long.
+/// Time that the loop waits beyond the next expiry, so that it can expire several grants in one batch.
 const GRANULE_MS: u64 = 1000;
 
-/// Grants that are over at `now_ms`, and when the next will be. Pure.
+/// Returns the grants that have expired at `now_ms`, and the time of the next expiry. Has no side effects.
 pub(crate) fn plan(view: &dyn Read, now_ms: u64) -> ozone_kvstore::Result<(Vec<GrantId>, Option<u64>)> {
     let (mut over, mut next) = (Vec::new(), None::<u64>);
     for entry in view.scan(grant::TABLE, Bound::Unbounded, Bound::Unbounded, Direction::Forward)? {
@@ -39,7 +40,7 @@ pub(crate) fn plan(view: &dyn Read, now_ms: u64) -> ozone_kvstore::Result<(Vec<G
     Ok((over, next))
 }
 
-/// Runs until `shutdown`.
+/// Runs the grant expiry loop until `shutdown` is cancelled.
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
     run("grant expiry", &wakers.grants, shutdown, || step(&om)).await;
 }
@@ -52,7 +53,7 @@ pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {
     let (store, started) = (om.log.store(), om.env.clock.boot());
     let (grants, next) = tokio::task::spawn_blocking(move || plan(&*store, now_ms))
         .await
-        .map_err(|error| Error::internal(format!("planning was interrupted: {error}")))?
+        .map_err(|error| Error::internal(format!("the scan for expired grants was interrupted: {error}")))?
         .map_err(|error| crate::error::store(&error))?;
     let pause_ms = om.env.clock.boot().saturating_sub(started).as_millis() as u64 * SCAN_PAUSE_FACTOR;
     if grants.is_empty() {

@@ -1,4 +1,5 @@
-//! Ends by a logged command what nobody ended: files of writers that fell silent, uploads never completed; and empties the trash.
+//! Cleans up abandoned state with logged commands: closes files whose leases have expired, aborts old multipart
+//! uploads, and empties the trash.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -26,12 +27,13 @@ use crate::tables::open::{self, OpenRow};
 use crate::tables::upload::{self, UploadRow};
 use crate::tables::{bucket, decode};
 
-/// LIMIT: aborts and trash commands of a step, and files that one command closes.
+/// LIMIT: maximum number of upload aborts per step, of trash commands per step, and of files that one command closes.
 const STEP_MAX: usize = 64;
-/// LIMIT: rows of each table that a step scans.
+/// LIMIT: maximum number of rows that one step scans in each table.
 const SCANNED_MAX: usize = 10_000;
 
-/// How far a pass is. Each table is scanned once per pass, from the key after its cursor; `None` is its end.
+/// The progress of a pass, which scans each table once. A scan continues after the key in its cursor. A cursor of
+/// `None` means that the scan is complete.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Pass {
     files: Option<Bytes>,
@@ -44,7 +46,7 @@ impl Pass {
     const END: Self = Self { files: None, uploads: None, trash: false };
 }
 
-/// Returns the next commands that are due at `time`, and advances the pass. Pure.
+/// Returns the next commands that are due at `time`, and advances `pass`. Does not change any rows.
 pub(crate) fn plan(view: &dyn Read, config: &Config, time: GroupTime, pass: &mut Pass) -> Result<Vec<Command>, Stop> {
     let mut commands =
         Vec::from_iter(leases(view, time.expiry_ms, config.lease_hard_limit.as_millis(), &mut pass.files)?);
@@ -58,7 +60,8 @@ pub(crate) fn plan(view: &dyn Read, config: &Config, time: GroupTime, pass: &mut
     Ok(commands)
 }
 
-/// Collects what `pick` finds in the rows after `cursor`, within the limits of a step, and advances the cursor.
+/// Scans the rows after `cursor` within the limits of one step, returns the values that `pick` selects, and advances
+/// the cursor.
 fn scan<T>(
     view: &dyn Read,
     table: Table,
@@ -79,6 +82,7 @@ fn scan<T>(
     Ok(found)
 }
 
+/// Returns a command that closes the open files whose leases have not been renewed for `hard_limit_ms`.
 fn leases(view: &dyn Read, now_ms: u64, silent_ms: u64, cursor: &mut Option<Bytes>) -> Result<Option<Command>, Stop> {
     let files = scan(view, open::TABLE, cursor, |key, value| {
         let row: OpenRow = decode(open::TABLE, value)?;
@@ -88,7 +92,8 @@ fn leases(view: &dyn Read, now_ms: u64, silent_ms: u64, cursor: &mut Option<Byte
     Ok((!files.is_empty()).then_some(Command::ExpireLeases { files, silent_ms }))
 }
 
-/// Those older than `life_ms`, 0 = any age, and those that the rules of their bucket end.
+/// Returns commands that abort the uploads that are older than `ttl_ms` or that a lifecycle rule of their bucket
+/// expires. A `ttl_ms` of 0 means no age limit.
 fn uploads(view: &dyn Read, now_ms: u64, life_ms: u64, cursor: &mut Option<Bytes>) -> Result<Vec<Command>, Stop> {
     let mut rules = (BucketId(0), Vec::new());
     scan(view, upload::TABLE, cursor, |row_key, value| {
@@ -113,7 +118,7 @@ fn address(view: &dyn Read, id: BucketId) -> Result<Option<Address>, Stop> {
     Ok(Some(Address { volume: VolumeName::new(volume)?, bucket: BucketName::new(name)? }))
 }
 
-/// Runs until `shutdown`.
+/// Runs the housekeeping loop until `shutdown` is cancelled.
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
     let pass = Mutex::new(Pass::START);
     run("housekeeping", &wakers.housekeeping, shutdown, || step(&om, &pass)).await;
@@ -128,13 +133,15 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &Mutex<Pass>) -> Result<S
     }
     let (time, store, config) = (om.time(), om.log.store(), om.config.clone());
     let planned = tokio::task::spawn_blocking(move || (plan(&*store, &config, time, &mut pass), pass)).await;
-    let (commands, pass) = planned.map_err(|error| Error::internal(format!("planning was interrupted: {error}")))?;
+    let (commands, pass) =
+        planned.map_err(|error| Error::internal(format!("the housekeeping scan was interrupted: {error}")))?;
     let (commands, is_over) = (commands?, pass == Pass::END);
     if !is_over {
         *progress.lock() = pass;
     }
     let outcomes = join_all(commands.into_iter().map(|command| om.log.propose_internal(command))).await;
-    // One may be refused, since somebody was faster; where all are, the loop pauses.
+    // A single command may be rejected because a client changed the row first. The loop backs off only if all commands
+    // fail.
     if let Some(Err(error)) = outcomes.last().filter(|_| outcomes.iter().all(Result::is_err)) {
         progress.lock().trash = is_over;
         return Err(error.clone());

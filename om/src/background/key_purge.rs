@@ -1,7 +1,9 @@
-//! Hands blocks of deleted keys to the SCM, in order, and forgets them when it has them.
+//! Sends the blocks of deleted keys to the SCM in order, and removes them from the queue once the SCM has stored them.
 //!
-//! A batch is always the whole front of the queue up to its last row, which numbers it. So a batch that is sent again after a crash,
-//! perhaps cut elsewhere, names again only what the SCM knows; and one of a number that the SCM has answered holds nothing new.
+//! A batch always contains all rows from the front of the queue up to its last row, and the sequence number of that row
+//! identifies the batch. Resending after a crash is therefore safe, even if the new batch ends at another row: the
+//! overlap only repeats blocks that the SCM already has, and a batch whose number the SCM has already acknowledged
+//! contains no new blocks.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -21,29 +23,30 @@ use crate::service::Om;
 use crate::tables::decode;
 use crate::tables::deleted::{self, BlockSpan, DeletedRow};
 
-/// LIMIT: rows of a batch.
+/// LIMIT: maximum number of queue rows in a batch.
 const ROWS_MAX: usize = 10_000;
-/// LIMIT: spans of a batch, some 12 bytes each on the wire.
+/// LIMIT: maximum number of block spans in a batch, at about 12 bytes each on the wire.
 const SPANS_MAX: usize = 100_000;
-/// Once all that is due is handed over, rows gather for so long: a batch costs a commit here, two at the SCM and a sync on each datanode, however small it is.
+/// Time for which new rows accumulate after all due rows have been sent. Even the smallest batch costs one commit in
+/// the OM, two commits in the SCM, and a sync on each datanode.
 const GATHER: Duration = Duration::from_millis(500);
 
-/// What goes to the SCM next.
+/// The next batch of blocks to send to the SCM.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) struct Plan {
-    /// Sequence of the first row.
+    /// Sequence number of the first row.
     pub from: u64,
-    /// Of the last.
+    /// Sequence number of the last row, or 0 if the batch is empty.
     pub through: u64,
-    /// Their blocks by container, joined.
+    /// The blocks of these rows, merged into ranges and grouped by container.
     pub containers: Vec<scm::ContainerBlocks>,
-    /// How many blocks.
+    /// Number of blocks in the batch.
     pub blocks: u64,
-    /// Where it ends at a row that is not due: when that will be.
+    /// The time at which the next row becomes due, if the batch ends because that row is not yet due.
     pub due_ms: Option<u64>,
 }
 
-/// Plans a batch of what is due at `now_ms`. Pure.
+/// Returns the next batch of rows that are due at `now_ms`. Has no side effects.
 pub(crate) fn plan(view: &dyn Read, now_ms: u64) -> ozone_kvstore::Result<Plan> {
     let mut plan = Plan::default();
     let mut spans: Vec<BlockSpan> = Vec::new();
@@ -77,12 +80,12 @@ pub(crate) fn plan(view: &dyn Read, now_ms: u64) -> ozone_kvstore::Result<Plan> 
     Ok(plan)
 }
 
-/// Runs until `shutdown`.
+/// Runs the key purge loop until `shutdown` is cancelled.
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
     let paced = || async {
         let next = step(&om).await?;
         if next != Step::Again {
-            // Deaf to hints, of which each delete gives one.
+            // Ignore hints during this delay, because every delete sends one.
             shutdown.run_until_cancelled(tokio::time::sleep(GATHER)).await;
         }
         Ok(next)
@@ -98,7 +101,7 @@ pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {
     let store = om.log.store();
     let plan = tokio::task::spawn_blocking(move || plan(&*store, now_ms))
         .await
-        .map_err(|error| Error::internal(format!("planning was interrupted: {error}")))?
+        .map_err(|error| Error::internal(format!("the scan for deleted blocks was interrupted: {error}")))?
         .map_err(|error| crate::error::store(&error))?;
     if let Some(step) = om.hold_back_for_readers(&plan).await? {
         return Ok(step);
@@ -112,7 +115,8 @@ pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {
     let deletes = scm::QueueDeletes { om_sequence: through, containers: plan.containers, marks: None };
     let op = scm_request::Op::QueueDeletes(deletes);
     let scm_response::Op::Empty(_) = om.scm.call(op).await? else { return Err(unexpected("QueueDeletes")) };
-    // ORDER: the rows go only after the SCM has their blocks durably. A crash in between sends the batch again.
+    // ORDER: remove the rows only after the SCM has stored their blocks durably. After a crash in between, the OM sends
+    // the batch again.
     om.log.propose_internal(Command::Purged { from, through }).await?;
     om.metrics.purged_blocks.increment(blocks);
     Ok(later.unwrap_or(Step::Again))

@@ -1,5 +1,5 @@
-//! Carries out the rules of buckets' life cycles ([`crate::core::versions::lifecycle`]): looks through their keys on a thread that may wait for the disk, and has a command end what is
-//! due.
+//! Applies the lifecycle rules of buckets ([`crate::core::versions::lifecycle`]). The loop scans a bucket's keys on a
+//! blocking thread, and proposes a command to expire the versions that are due.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,32 +18,34 @@ use crate::service::Om;
 use crate::tables::bucket;
 use crate::tables::lifecycle::{self, PassRow};
 
-/// LIMIT: versions looked at in one step, up to the first that is due.
+/// LIMIT: maximum number of versions that one step scans. The scan stops at the first version that is due.
 const STEP: Limits = Limits { looked_at: 10_000, due: 0 };
-/// The loop pauses for as long as its last step took, so that its rate follows the machine, but at most for this long.
+/// Maximum pause between steps. The loop pauses for as long as its last step took, so that its rate adapts to the
+/// machine.
 const PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_AFTER_COMMAND: Duration = Duration::from_millis(1);
-/// How many steps without a find are looked at again after the leader changed.
+/// Maximum number of steps between saves of the scan position if no version is due. A new leader repeats these steps.
 const STEPS_UNSAVED_MAX: u32 = 50;
 
-/// Where the loop is.
+/// The loop's position, which is kept only in memory.
 #[derive(Default)]
 pub(crate) struct Progress {
-    /// The bucket that was looked at last.
+    /// The row key of the bucket that was last scanned to its end.
     after: Vec<u8>,
-    /// The one that is.
+    /// The pass over the current bucket.
     work: Option<Work>,
+    /// Number of steps since the position was last saved in the log.
     unsaved: u32,
 }
 
-/// Runs until `shutdown`.
+/// Runs the lifecycle loop until `shutdown` is cancelled.
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
     let progress = Mutex::default();
-    // Nobody wakes it: time does.
-    run("expiry of objects", &Notify::new(), shutdown, || async {
+    // This loop runs only on a timer, so its waker is never notified.
+    run("lifecycle expiry", &Notify::new(), shutdown, || async {
         let mut now = std::mem::take(&mut *progress.lock());
         let done = step(&om, &mut now).await;
-        // After a failure it begins with what stands in the rows.
+        // After a failure, the next step resumes from the position that is stored in the rows.
         if done.is_ok() {
             *progress.lock() = now;
         }
@@ -67,13 +69,13 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &mut Progress) -> Result<
         };
         let Some(row) = bucket::by_id(&*store, work.bucket)? else { return Ok(Some((work, true))) };
         let Found { pass, is_next_due, .. } = look(&NamespaceView::uncached(&*store), &row, &work.pass, now_ms, STEP)?;
-        // The command is to see the end for itself.
+        // Leave `done` unset, because the command must reach the end of the bucket itself.
         let has_news = pass.done || is_next_due;
         work.pass = PassRow { done: false, ..pass };
         Ok::<_, Stop>(Some((work, has_news)))
     };
     let found = tokio::task::spawn_blocking(look_ahead).await;
-    let found = found.map_err(|error| Error::internal(format!("a look at a bucket was interrupted: {error}")))??;
+    let found = found.map_err(|error| Error::internal(format!("the lifecycle scan was interrupted: {error}")))??;
     let Some((work, has_news)) = found else {
         let was_first = progress.after.is_empty();
         *progress = Progress::default();

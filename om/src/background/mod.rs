@@ -1,7 +1,8 @@
-//! What the leader does on its own: free what was deleted, end grants whose time is over.
+//! The leader's background loops, which free deleted data and expire grants, among other tasks.
 //!
-//! Each loop plans from the rows, does a bounded step and sleeps until there is work: a hint, the time at which something falls due, or a
-//! slow look that finds what a lost hint would have told. Followers only sleep.
+//! Each loop plans its work from the rows, performs one bounded step, and sleeps until there is more work. It wakes on
+//! a hint from the core, at the next deadline, or for an infrequent poll that compensates for lost hints. On followers,
+//! the loops do no work.
 
 pub mod grant_expiry;
 pub mod housekeeping;
@@ -20,26 +21,26 @@ use tokio_util::sync::CancellationToken;
 
 use crate::core::Hint;
 
-/// How long a loop sleeps at most: hints may be lost, leadership may come.
+/// Maximum time that a loop sleeps, because a hint may be lost or this member may become the leader.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
-/// First pause after a failure; doubles from there,
+/// Delay before the first retry of a failed step. The delay doubles with each further failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
-/// up to this.
+/// Maximum delay between retries.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
-/// Wakes the loops.
+/// The signals that wake the background loops.
 #[derive(Debug, Default)]
 pub struct Wakers {
     deleted: Notify,
     reclaim: Notify,
     grants: Notify,
     events: Notify,
-    /// Nobody wakes it: time does.
+    /// Never notified, because housekeeping runs only on a timer.
     housekeeping: Notify,
 }
 
 impl Wakers {
-    /// Passes a hint on.
+    /// Wakes the loop that handles `hint`.
     pub fn wake(&self, hint: Hint) {
         match hint {
             Hint::Deleted => self.deleted.notify_one(),
@@ -52,25 +53,26 @@ impl Wakers {
                 static WARNINGS: RateLimit = RateLimit::every_ms(10_000);
                 counter!("ozone_om_events_dropped_total").increment(1);
                 if let Some(held_back) = WARNINGS.pass() {
-                    tracing::warn!(held_back, "a bucket's webhook will not be told of an event: too many wait already");
+                    tracing::warn!(held_back, "dropped an event notification: the bucket's event queue is full");
                 }
             }
         }
     }
 }
 
-/// What a step of a loop found.
+/// The result of one step of a loop, which determines when the next step runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Step {
-    /// There may be more to do at once.
+    /// More work may be available immediately.
     Again,
-    /// Nothing before so many milliseconds have passed.
+    /// No work is due for this many milliseconds.
     After(u64),
-    /// Nothing until a hint.
+    /// No work is due until a hint arrives.
     Idle,
 }
 
-/// Runs `step` until `shutdown`, sleeping as it says.
+/// Calls `step` until `shutdown` is cancelled. Sleeps between calls as each [`Step`] requests, and backs off after
+/// errors.
 async fn run<F: Future<Output = Result<Step, ozone_common::Error>>>(
     what: &'static str,
     waker: &Notify,
@@ -89,8 +91,8 @@ async fn run<F: Future<Output = Result<Step, ozone_common::Error>>>(
                 }
             }
             Err(error) => {
-                // At most one line a pause, and pauses grow.
-                tracing::warn!(%error, what, retry_ms = backoff.as_millis() as u64, "background work failed");
+                // The growing backoff limits the rate of this warning.
+                tracing::warn!(%error, what, retry_ms = backoff.as_millis() as u64, "background task failed; retrying");
                 let pause = backoff;
                 backoff = (backoff * 2).min(BACKOFF_MAX);
                 tokio::select! {

@@ -1,8 +1,12 @@
-//! Moves the blocks of what nothing leads to any more to the queue of blocks: parts of uploads that were aborted or whose object is gone, all that
-//! was in deleted directories, and what only deleted snapshots showed.
+//! Moves unreachable blocks to the queue of deleted blocks. The blocks come from three sources:
 //!
-//! Callers wait while a command of this loop is executed. So each is short, and the next one comes after a pause; none waits for the one before to be durable, or
-//! a slow disk would hold up the whole.
+//! - parts of multipart uploads that were aborted or whose object was deleted,
+//! - the contents of deleted directories, and
+//! - keys that were visible only in deleted snapshots.
+//!
+//! Client requests wait while the leader executes a command of this loop, so each command is small and a pause follows
+//! it. A command does not wait for the previous one to become durable, because a slow disk would then limit the loop's
+//! throughput.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -20,16 +24,16 @@ use crate::log::Log;
 use crate::service::Om;
 use crate::tables::{deleted, snapshot};
 
-/// LIMIT: parts, entries of a directory, or changes looked at, of a command.
+/// LIMIT: maximum number of parts, directory entries or snapshot changes that one command processes.
 const ROWS_MAX: usize = 64;
-/// From one command to the next: 32,000 rows a second.
+/// Interval between two commands, which allows 32,000 rows per second.
 const PACE: Duration = Duration::from_millis(2);
-/// LIMIT: commands of a step.
+/// LIMIT: maximum number of commands per queue in one step.
 const COMMANDS_MAX: u32 = 32;
 
-/// Runs until `shutdown`.
+/// Runs the reclaim loop until `shutdown` is cancelled.
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
-    // Most queues are done with one command; long ones get more and more.
+    // One command empties most queues. While work remains, each step doubles the number of commands.
     let commands = AtomicU32::new(1);
     run("reclaim", &wakers.reclaim, shutdown, || async {
         let done = step(&om, commands.load(Ordering::Relaxed)).await;
@@ -50,7 +54,7 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, commands: u32) -> Result<Step, Erro
         (deleted::PARTS, Command::ReclaimParts { limit: ROWS_MAX }),
     ];
     let mut done = Step::Idle;
-    // Each queue has its turn: a tree of millions of directories must not keep back the space of everything else.
+    // Each step serves every queue, so that a tree of millions of directories does not delay freeing other space.
     for (queue, command) in work {
         let first = {
             let store = om.log.store();

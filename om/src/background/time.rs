@@ -1,4 +1,5 @@
-//! Looks after the OM's time: gets a second opinion on a clock that jumped, and repairs rows after a correction.
+//! Maintains the OM's time. The loop checks a clock that has jumped against the SCM's time, and repairs timestamps in
+//! the rows after the time has been corrected.
 
 use std::sync::Arc;
 
@@ -20,18 +21,18 @@ use crate::service::Om;
 /// The pause between two checks, which read no rows.
 const IDLE: Step = Step::After(500);
 
-/// The term, and the date's offset from the boot clock, for which all rows have been repaired.
+/// The term, and the offset of the group's time from the boot clock, for which all rows have been repaired.
 pub(crate) type Repaired = Mutex<Option<(u64, i64)>>;
 
-/// Runs until `shutdown`.
+/// Runs the time comparison and the timestamp repair until `shutdown` is cancelled.
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
     let (repaired, never) = (Repaired::default(), Notify::new());
-    let witness = run("comparison with the SCM's time", &never, shutdown.clone(), || ask_witness(&om));
-    let repair = run("repair of future times", &never, shutdown.clone(), || repair(&om, &repaired));
+    let witness = run("time comparison with the SCM", &never, shutdown.clone(), || ask_witness(&om));
+    let repair = run("repair of future timestamps", &never, shutdown.clone(), || repair(&om, &repaired));
     shutdown.run_until_cancelled(futures::future::join(witness, repair)).await;
 }
 
-/// Asks the SCM for its time while the only OM's clock differs from the group's date.
+/// Requests the SCM's time if this OM is the group's only member and its clock differs from the group's time.
 async fn ask_witness<L: Log>(om: &Om<L>) -> Result<Step, Error> {
     if om.log.state().members > 1 || om.now_ms().abs_diff(om.env.clock.now_ms()) < 1_000 {
         return Ok(IDLE);
@@ -46,7 +47,8 @@ async fn ask_witness<L: Log>(om: &Om<L>) -> Result<Step, Error> {
     Ok(IDLE)
 }
 
-/// Repairs all rows if the date has gone back and this leader has not done so since.
+/// Repairs future timestamps in all rows if the group's time has moved back and this leader has not repaired them
+/// since.
 pub(crate) async fn repair<L: Log>(om: &Om<L>, repaired: &Repaired) -> Result<Step, Error> {
     let (state, time) = (om.log.state(), om.time());
     let offset = time.now_ms as i64 - om.env.clock.boot().as_millis() as i64;
@@ -64,7 +66,7 @@ pub(crate) async fn repair<L: Log>(om: &Om<L>, repaired: &Repaired) -> Result<St
             let (store, now_ms) = (om.log.store(), om.now_ms());
             let found = tokio::task::spawn_blocking(move || plan(&*store, table, &after, now_ms, lifetimes))
                 .await
-                .map_err(|error| Error::internal(format!("planning was interrupted: {error}")))?
+                .map_err(|error| Error::internal(format!("the scan for future timestamps was interrupted: {error}")))?
                 .map_err(|error| crate::error::store(&error))?;
             next = found.1;
             if !found.0.keys.is_empty() {

@@ -1,4 +1,4 @@
-//! Lists of rights.
+//! Handlers for ACL requests.
 
 use bytes::Bytes;
 use ozone_common::{Error, ErrorCode};
@@ -23,10 +23,11 @@ impl<L: Log> Om<L> {
         self.change(context, Command::ChangeAcl { object, change }).await
     }
 
-    /// Its needs were judged as those of every read are. That leaves what is above all volumes, which has no list.
+    /// Completes an access check. The required ACL permissions were already checked, as for every read. Only write
+    /// access to the root of the namespace remains to be checked, because the root has no ACL.
     pub(super) fn check_access(&self, context: &Context<'_>, request: &om::CheckAccess) -> Result<Bytes, Error> {
         if request.object.is_none() && request.write && self.config.acl_enabled && !context.identity.admin {
-            return Err(Error::new(ErrorCode::PermissionDenied, "only admins make volumes"));
+            return Err(Error::new(ErrorCode::PermissionDenied, "only admins may create volumes"));
         }
         Ok(reply(Op::Empty(om::Empty {})))
     }

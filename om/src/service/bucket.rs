@@ -1,4 +1,4 @@
-//! Volumes and buckets.
+//! Handlers for volume and bucket requests.
 
 use bytes::Bytes;
 use ozone_common::Error;
@@ -23,7 +23,7 @@ impl<L: Log> Om<L> {
 
     pub(super) async fn info_volume(&self, request: om::InfoVolume) -> Result<Bytes, Error> {
         let volume = VolumeName::new(request.volume)?;
-        // Without a quota what its buckets take is counted.
+        // For a volume without a quota, the usage is summed over all of its buckets.
         let info = self.read_many(move |view| read::info_volume(view, volume.as_str())).await?;
         Ok(reply(Op::Volume(info)))
     }
@@ -56,15 +56,15 @@ impl<L: Log> Om<L> {
             0 => InlinePolicy::Auto,
             1 => InlinePolicy::Always,
             2 => InlinePolicy::Never,
-            other => return Err(Error::invalid(format!("inline policy {other} is not known"))),
+            other => return Err(Error::invalid(format!("unknown inline policy {other}"))),
         };
         let memory_durability = match Durability::try_from(request.durability) {
             Ok(Durability::Unspecified | Durability::Disk) => false,
             Ok(Durability::Memory) => true,
-            Err(_) => return Err(Error::invalid(format!("durability {} is not known", request.durability))),
+            Err(_) => return Err(Error::invalid(format!("unknown durability {}", request.durability))),
         };
         let address = convert::address(request.address)?;
-        // To make one is a right of admins, but for that of S3.
+        // If ACLs are enabled, only admins may create a volume, except for the S3 volume.
         let may_make = address.volume.as_str() == S3_VOLUME || context.identity.admin || !self.config.acl_enabled;
         let create = CreateBucket {
             address,
@@ -76,7 +76,7 @@ impl<L: Log> Om<L> {
                 "" | "OBJECT_STORE" => Layout::ObjectStore,
                 "FILE_SYSTEM_OPTIMIZED" => Layout::FileSystemOptimized,
                 other => {
-                    let text = format!("layout `{other}`: OBJECT_STORE and FILE_SYSTEM_OPTIMIZED are possible");
+                    let text = format!("unknown layout `{other}`: expected OBJECT_STORE or FILE_SYSTEM_OPTIMIZED");
                     return Err(Error::invalid(text));
                 }
             },

@@ -1,4 +1,4 @@
-//! Delegation tokens.
+//! Handlers for delegation token requests.
 
 use bytes::Bytes;
 use ozone_common::Error;
@@ -28,7 +28,7 @@ impl<L: Log> Om<L> {
         self.change(context, Command::Token(TokenChange::Cancel(request))).await
     }
 
-    /// Linearizable: no gateway finds a token after its cancellation was answered.
+    /// Looks up a token. The read is linearizable, so no gateway finds a token after its cancellation was acknowledged.
     pub(super) async fn lookup_token(&self, request: om::LookupToken) -> Result<Bytes, Error> {
         self.log.read_barrier().await?;
         let (store, identifier) = (self.log.store(), request.identifier);

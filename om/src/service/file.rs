@@ -1,4 +1,4 @@
-//! Files that are written to.
+//! Handlers for open files and their leases.
 
 use bytes::Bytes;
 use ozone_common::{Error, ErrorCode};
@@ -16,11 +16,11 @@ impl<L: Log> Om<L> {
             Ok(om::OpenMode::Create) => OpenMode::Create,
             Ok(om::OpenMode::Overwrite) => OpenMode::Overwrite,
             Ok(om::OpenMode::Append) => OpenMode::Append,
-            Err(_) => return Err(Error::invalid(format!("mode {} of an open is not known", request.mode))),
+            Err(_) => return Err(Error::invalid(format!("unknown open mode {}", request.mode))),
         };
         convert::name(&request.holder, "a writer")?;
         if request.meta.as_ref().is_some_and(|meta| meta.encryption.is_some()) {
-            return Err(Error::invalid("a file that others read while it is written to cannot be encrypted"));
+            return Err(Error::invalid("encryption is not supported for files that are readable while being written"));
         }
         let Facts { content_type, meta, .. } = convert::facts(request.meta)?;
         let attributes = convert::new_attributes(request.attributes)?;
@@ -83,7 +83,7 @@ impl<L: Log> Om<L> {
         request: om::ListOpenFiles,
     ) -> Result<Bytes, Error> {
         if request.bucket.is_none() && self.config.acl_enabled && !context.identity.admin {
-            return Err(Error::new(ErrorCode::PermissionDenied, "open files of all buckets are shown to admins only"));
+            return Err(Error::new(ErrorCode::PermissionDenied, "only admins may list the open files of all buckets"));
         }
         let address = request.bucket.clone().map(|address| convert::address(Some(address))).transpose()?;
         let page = self.read_many(move |view| file::list(view, address.as_ref(), &request)).await?;

@@ -1,4 +1,5 @@
-//! Arbitrary bytes as calls: whatever a program sends, the service answers, and the tables stay whole.
+//! Fuzzes the service with arbitrary request bytes. Every call must get a response, and the tables must stay
+//! consistent.
 
 use bytes::Bytes;
 use ozone_proto::common::v1::Block;
@@ -12,7 +13,7 @@ use super::service_test::{Setup, address, gateway, setup};
 const POLICY: &str = r#"{"Statement": {"Effect": "Allow", "Action": "s3:Get*", "Resource": "*"}}"#;
 const TOKEN: &str = "\0\x05alice\x04yarn\0\x01\x02\x03\0";
 
-/// One of each operation, good as far as numbers that a server draws allow.
+/// Returns a sample request for each operation. The samples are valid, except for IDs that only the server can assign.
 fn samples() -> Vec<Op> {
     let key = Bytes::from_static(b"cat.jpg");
     let meta = om::ObjectMeta {
@@ -274,7 +275,8 @@ fn samples() -> Vec<Op> {
     ]
 }
 
-/// Which operation answered how: a code for refusals, a field number for answers.
+/// Sends `bytes` as a call, and returns the operation and a summary of the result: the error code of a failure, or the
+/// low bits of a response's length.
 async fn outcome(it: &Setup, bytes: &[u8]) -> (Option<std::mem::Discriminant<Op>>, u64) {
     let op = OmRequest::decode(bytes).ok().and_then(|request| request.op);
     let call = IncomingCall {
@@ -287,7 +289,7 @@ async fn outcome(it: &Setup, bytes: &[u8]) -> (Option<std::mem::Discriminant<Op>
         request: Bytes::copy_from_slice(bytes),
     };
     let answered = match it.om.serve(call).await {
-        Ok(reply) => OmResponse::decode(reply).expect("an answer decodes").encoded_len() as u64 & 0xf,
+        Ok(reply) => OmResponse::decode(reply).expect("failed to decode the response").encoded_len() as u64 & 0xf,
         Err(error) => 1 << 32 | error.code as u64,
     };
     (op.as_ref().map(std::mem::discriminant), answered)

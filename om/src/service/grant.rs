@@ -1,4 +1,5 @@
-//! Block grants. The log holds neither tokens nor addresses: they are put into the answer here.
+//! Handlers for block grant requests. The log stores neither tokens nor datanode addresses, so the handlers add them to
+//! the response.
 
 use bytes::Bytes;
 use ozone_common::id::{ContainerId, GrantId};
@@ -18,27 +19,29 @@ use crate::core::command::{AcquireGrant, Command};
 use crate::log::Log;
 use crate::tables::grant::{self, BLOCKS_MAX, GrantRow};
 
-/// LIMIT: datanodes that a request may exclude or report.
+/// LIMIT: maximum number of datanodes that a request may exclude or report as failed.
 const NODES_MAX: usize = 64;
 
 impl<L: Log> Om<L> {
     pub(super) async fn acquire_grant(&self, context: &Context<'_>, request: om::AcquireGrant) -> Result<Bytes, Error> {
         if request.blocks == 0 || request.blocks > BLOCKS_MAX {
             return Err(Error::invalid(format!(
-                "a grant of {} blocks; 1 to {BLOCKS_MAX} are possible",
+                "cannot grant {} blocks: the count must be between 1 and {BLOCKS_MAX}",
                 request.blocks
             )));
         }
         if request.max_block_length == 0 || request.max_block_length > BLOCK_LENGTH_MAX {
-            let message =
-                format!("blocks of up to {} bytes; 1 to {BLOCK_LENGTH_MAX} are possible", request.max_block_length);
+            let message = format!(
+                "invalid maximum block length {}: must be between 1 and {BLOCK_LENGTH_MAX} bytes",
+                request.max_block_length
+            );
             return Err(Error::invalid(message));
         }
         check_nodes(&request.exclude)?;
         let replication: Replication = request.replication.parse()?;
         if matches!(replication.redundancy, Redundancy::EcPacked(_)) {
             return Err(Error::invalid(format!(
-                "replication `{replication}`: only the SCM has such containers filled"
+                "cannot grant blocks with replication `{replication}`: it is reserved for containers that the SCM packs"
             )));
         }
         let want = Want {
@@ -60,7 +63,8 @@ impl<L: Log> Om<L> {
         };
         let bytes = self.change(context, Command::AcquireGrant(acquire)).await?;
         let Op::Grant(granted) = decode_reply(bytes)? else { return Err(unexpected("AcquireGrant")) };
-        // A repeated call gets its first answer: what was taken now is not in it.
+        // A retried call gets the reply of its first attempt. That reply does not contain the blocks that were just
+        // taken from the pool, so return them to the pool.
         let ours =
             granted.ranges.iter().zip(&taken.ranges).all(|(granted, taken)| {
                 granted.container == taken.container && granted.first_local == taken.first_local
@@ -72,7 +76,7 @@ impl<L: Log> Om<L> {
             let pool = self.pool.clone();
             self.tasks.spawn(async move {
                 if let Err(error) = pool.refill(&want).await {
-                    tracing::warn!(%error, "blocks cannot be fetched ahead; the next writer asks again");
+                    tracing::warn!(%error, "failed to prefetch block IDs from the SCM; the next grant retries");
                 }
             });
         }
@@ -95,7 +99,7 @@ impl<L: Log> Om<L> {
         self.change(context, command).await
     }
 
-    /// Puts tokens and addresses into a grant.
+    /// Adds write tokens and datanode addresses to a grant, and encodes the response.
     async fn dress(&self, mut granted: om::Grant) -> Result<Bytes, Error> {
         let containers = granted
             .ranges
@@ -112,8 +116,8 @@ impl<L: Log> Om<L> {
         Ok(reply(Op::Grant(granted)))
     }
 
-    /// A writer lost replicas: the SCM logs the smaller membership under a higher epoch, then the grant takes note of it, and only
-    /// then may the writer seal and commit.
+    /// Handles a writer's report that replicas have failed. The SCM first logs the reduced membership under a higher
+    /// epoch, and then the OM records that epoch in the grant. Only then may the writer seal and commit its blocks.
     pub(super) async fn report_failed_write(
         &self,
         context: &Context<'_>,
@@ -121,11 +125,11 @@ impl<L: Log> Om<L> {
     ) -> Result<Bytes, Error> {
         let container = container_id(request.container)?;
         if request.failed.is_empty() {
-            return Err(Error::invalid("no failed datanode is named"));
+            return Err(Error::invalid("a failed write report must name at least one datanode"));
         }
         check_nodes(&request.failed)?;
         let id = GrantId(request.grant);
-        // Only who may write there may report it.
+        // Only a writer with a grant in this container may report a failure.
         self.own_grant(context, id, container).await?;
         let op = scm_request::Op::ReportFailedReplicas(scm::ReportFailedReplicas {
             container: container.get(),
@@ -137,7 +141,7 @@ impl<L: Log> Om<L> {
         let scm_response::Op::Container(info) = self.scm.call(op).await? else {
             return Err(unexpected("ReportFailedReplicas"));
         };
-        // The container is wounded and will be closed: nobody new writes there.
+        // The container has lost a replica and will be closed, so do not grant its blocks to new writers.
         self.pool.forget(container);
         let holder = context.identity.client;
         let record = Command::RecordEpoch { holder, grant: id, container, epoch: info.epoch };
@@ -146,7 +150,8 @@ impl<L: Log> Om<L> {
         let location = Location::of(info)?;
         let row = self.own_grant(context, id, container).await?;
         let range = row.ranges.iter().find(|range| range.container == container.get());
-        let range = range.ok_or_else(|| Error::internal("a grant lost its range"))?;
+        let range =
+            range.ok_or_else(|| Error::internal(format!("grant {id} has no range in container {container}")))?;
         let span = Span { container, first_local: range.first_local, count: range.count, epoch: answer.epoch };
         answer.seal_token = Some(self.tokens.seal(span, row.expires_ms));
         answer.members = location.addresses();
@@ -155,13 +160,13 @@ impl<L: Log> Om<L> {
         Ok(reply(Op::FailedWrite(answer)))
     }
 
-    /// The caller's own live grant with blocks in `container`.
+    /// Returns the grant `id` if it is live, belongs to the caller, and has blocks in `container`.
     async fn own_grant(&self, context: &Context<'_>, id: GrantId, container: ContainerId) -> Result<GrantRow, Error> {
         self.log.read_barrier().await?;
         let row = grant::get(&*self.log.store(), id).map_err(|error| crate::error::store(&error))?;
         let holder = context.identity.client.as_bytes().as_slice();
         let Some(row) = row.filter(|row| row.holder == holder) else {
-            let message = format!("grant {id} has ended, or is not this writer's");
+            let message = format!("grant {id} has expired, was released, or belongs to another writer");
             return Err(Error::new(ErrorCode::GrantExpired, message));
         };
         if !row.ranges.iter().any(|range| range.container == container.get()) {
@@ -174,7 +179,7 @@ impl<L: Log> Om<L> {
 
 fn check_nodes(nodes: &[Bytes]) -> Result<(), Error> {
     if nodes.len() > NODES_MAX {
-        return Err(Error::invalid(format!("{} datanodes; {NODES_MAX} are the most", nodes.len())));
+        return Err(Error::invalid(format!("list of {} datanodes exceeds the maximum of {NODES_MAX}", nodes.len())));
     }
     nodes.iter().try_for_each(|node| datanode_id(node).map(drop))
 }

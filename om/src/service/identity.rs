@@ -1,4 +1,4 @@
-//! Policies, users and groups, and tenants' users.
+//! Handlers for identity policies, users, groups and tenant users.
 
 use bytes::Bytes;
 use ozone_common::name::VolumeName;
@@ -12,16 +12,19 @@ use crate::core::command::{Command, IdentityChange, Kind, TenantChange};
 use crate::core::identity::{policy, tenant};
 use crate::log::Log;
 
-/// LIMIT: bytes of a policy (IAM: characters of a managed one).
+/// LIMIT: maximum size of a policy in bytes. AWS IAM allows this many characters in a managed policy.
 const POLICY_LENGTH_MAX: usize = 6144;
-/// Characters of a secret that a user chooses.
+/// Allowed length of a secret key that a user chooses.
 const SECRET_LENGTH: std::ops::RangeInclusive<usize> = 8..=128;
 
-/// What gateways could not read would shut out everybody who has it.
+/// Validates a policy document. A policy that gateways cannot parse would lock out every user that it is attached to.
 fn check_policy(document: &str) -> Result<(), Error> {
     let malformed = |why: String| Error::new(ErrorCode::MalformedPolicy, why);
     if document.len() > POLICY_LENGTH_MAX {
-        return Err(malformed(format!("a policy of {} bytes; {POLICY_LENGTH_MAX} are the most", document.len())));
+        return Err(malformed(format!(
+            "policy of {} bytes exceeds the maximum of {POLICY_LENGTH_MAX}",
+            document.len()
+        )));
     }
     Policy::of_identity(document).map(|_| ()).map_err(|error| malformed(error.to_string()))
 }
@@ -50,7 +53,7 @@ impl<L: Log> Om<L> {
             (Ok(om::IdentityChange::DetachPolicy), _) => IdentityChange::Detach(what),
             (Ok(om::IdentityChange::AddUser), Kind::Group) => IdentityChange::AddUser(check_name(what, "user")?),
             (Ok(om::IdentityChange::RemoveUser), Kind::Group) => IdentityChange::RemoveUser(what),
-            _ => return Err(Error::invalid(format!("change {} is none of {kind:?}", request.change))),
+            _ => return Err(Error::invalid(format!("identity change {} is not valid for a {kind:?}", request.change))),
         };
         self.change(context, Command::ChangeIdentity { kind, name, change }).await
     }
@@ -67,7 +70,8 @@ impl<L: Log> Om<L> {
             match may {
                 true => policy::list(view, &request),
                 false => {
-                    let text = format!("user `{}` may not list users and groups: only admins do", by.user);
+                    let text =
+                        format!("user `{}` may not list users and groups: admin privileges are required", by.user);
                     Err(Error::new(ErrorCode::PermissionDenied, text).into())
                 }
             }
@@ -83,7 +87,7 @@ impl<L: Log> Om<L> {
         let om::ChangeTenantUser { tenant, user, change, secret_key } = request;
         let (tenant, user) = (VolumeName::new(tenant)?, check_name(user, "user")?);
         if user.contains('$') {
-            return Err(Error::invalid(format!("user name `{user}`: `$` stands between a tenant and its user")));
+            return Err(Error::invalid(format!("invalid user name `{user}`: `$` is reserved as the tenant separator")));
         }
         let change = match TenantUserChange::try_from(change) {
             Ok(TenantUserChange::AssignUser) => TenantChange::Assign,
@@ -93,14 +97,14 @@ impl<L: Log> Om<L> {
                 let fits =
                     SECRET_LENGTH.contains(&secret_key.len()) && secret_key.bytes().all(|b| b.is_ascii_graphic());
                 if !fits {
-                    return Err(Error::invalid("a secret has 8 to 128 visible ASCII characters"));
+                    return Err(Error::invalid("a secret key must have 8 to 128 visible ASCII characters"));
                 }
                 TenantChange::SetSecret(secret_key)
             }
             Ok(TenantUserChange::AssignAdmin) => TenantChange::Role(TenantRole::TenantAdmin as u32),
             Ok(TenantUserChange::AssignDelegatedAdmin) => TenantChange::Role(TenantRole::TenantDelegatedAdmin as u32),
             Ok(TenantUserChange::RevokeAdmin) => TenantChange::Role(TenantRole::TenantUser as u32),
-            _ => return Err(Error::invalid(format!("change {change} of a tenant's user is not known"))),
+            _ => return Err(Error::invalid(format!("unknown tenant user change {change}"))),
         };
         self.change(context, Command::ChangeTenantUser { tenant, user, change, fresh: self.fresh_secret() }).await
     }

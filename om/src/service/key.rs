@@ -1,4 +1,4 @@
-//! Keys.
+//! Handlers for key requests.
 
 use bytes::Bytes;
 use ozone_common::id::{BlockId, BucketId, ContainerId};
@@ -18,11 +18,12 @@ use crate::core::versions::version;
 use crate::log::Log;
 use crate::prepare::convert;
 
-/// Objects of more parts are read on a thread that may block.
+/// Maximum number of parts that a lookup reads on a runtime thread. Objects with more parts are read on a blocking
+/// thread.
 const PARTS_INLINE_MAX: u32 = 64;
 
-/// Drops blocks that hold nothing of the range; `length` 0 = to the end. The bytes of an encrypted object lie up to `overhead` behind where they
-/// would be in a plain one.
+/// Removes the blocks that do not overlap the requested range. A `length` of 0 means to the end of the object. In an
+/// encrypted object, a byte is stored up to `overhead` bytes after its plaintext offset.
 fn keep_range(blocks: &mut Vec<(BlockId, Block, u64)>, offset: u64, length: u64, overhead: u64) {
     let end = if length == 0 { u64::MAX } else { offset.saturating_add(length).saturating_add(overhead) };
     blocks.retain(|(_, block, start)| *start < end && start.saturating_add(block.length) > offset);
@@ -100,8 +101,8 @@ impl<L: Log> Om<L> {
         Ok(reply(Op::KeyFound(answer)))
     }
 
-    /// Reads a key's row and, where its bytes or parts are in other rows, those of the same moment: an overwrite in
-    /// between must not tear it.
+    /// Reads a key's row. If its data or parts are in other rows, reads all rows from one snapshot, so that a
+    /// concurrent overwrite cannot produce a mix of two versions.
     async fn find(&self, address: Address, key: KeyName, request: &om::LookupKey) -> Result<Found, Error> {
         let want_data = request.want_data;
         let wanted = read::Wanted {
@@ -131,7 +132,10 @@ impl<L: Log> Om<L> {
     pub(super) async fn stat_keys(&self, request: om::StatKeys) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket)?;
         if request.keys.len() > STAT_KEYS_MAX {
-            return Err(Error::invalid(format!("{} keys; {STAT_KEYS_MAX} are the most", request.keys.len())));
+            return Err(Error::invalid(format!(
+                "request for {} keys exceeds the maximum of {STAT_KEYS_MAX}",
+                request.keys.len()
+            )));
         }
         let keys = request.keys.into_iter().map(convert::key).collect::<Result<Vec<_>, _>>()?;
         let stats = self.read_many(move |view| read::stat_keys(view, &address, &keys)).await?;
@@ -140,7 +144,7 @@ impl<L: Log> Om<L> {
 
     pub(super) async fn list_keys(&self, request: om::ListKeys) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket.clone())?;
-        // Encoded where it was made: that takes too long for a thread of the runtime.
+        // Encode the page on the blocking thread too, because encoding takes too long for a runtime thread.
         self.read_many(move |view| Ok(reply(Op::Keys(list::keys(view, &address, &request)?)))).await
     }
 
@@ -202,7 +206,11 @@ impl<L: Log> Om<L> {
         let address = convert::address(request.bucket)?;
         let om::DeleteKeys { keys, versions, bypass_governance: bypass, .. } = request;
         if !versions.is_empty() && versions.len() != keys.len() {
-            return Err(Error::invalid(format!("{} versions for {} keys", versions.len(), keys.len())));
+            return Err(Error::invalid(format!(
+                "expected one version per key, but got {} versions for {} keys",
+                versions.len(),
+                keys.len()
+            )));
         }
         let mut versions = versions.iter().map(|version| convert::version(version));
         let named = |key| Ok((convert::key(key)?, versions.next().transpose()?.flatten()));

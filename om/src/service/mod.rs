@@ -1,6 +1,8 @@
-//! The service: a call is decoded, authorised, settled, proposed (a change) or read, and answered.
+//! The OM's RPC service. It decodes, authorizes and validates each call, then proposes a command or reads rows, and
+//! sends the response.
 //!
-//! Reads pass a read barrier and then look at the applied rows: they are linearizable and never in the log.
+//! A read waits for a read barrier and then uses the applied rows. Reads are therefore linearizable without a log
+//! entry.
 
 mod acl;
 mod bucket;
@@ -59,7 +61,7 @@ use crate::prepare::action::{self, Action, Resource};
 use crate::prepare::authorize::{Identity, authorise};
 use crate::rollback::{Fence, MarkedScm};
 
-/// The key-space manager, serving.
+/// The state of a running OM, shared by the request handlers and the background loops.
 pub(crate) struct Om<L> {
     pub log: L,
     pub config: Config,
@@ -77,18 +79,18 @@ pub(crate) struct Om<L> {
     writable: status::Writable,
 }
 
-/// A call with who makes it.
+/// A call and the identity of its caller.
 pub(crate) struct Context<'a> {
     pub call: &'a IncomingCall,
     pub identity: &'a Identity,
-    /// Rights that it needs.
+    /// The ACL permissions that the call requires.
     pub needs: Vec<Need>,
-    /// Groups of its user.
+    /// The groups that the calling user belongs to.
     pub groups: Vec<String>,
 }
 
 impl Context<'_> {
-    /// Its name in the log.
+    /// Returns the ID by which the log recognizes retries of this call.
     pub fn id(&self) -> Call {
         Call {
             client: self.call.peer.client,
@@ -97,23 +99,26 @@ impl Context<'_> {
         }
     }
 
-    /// Who asks, for what only owners may do.
+    /// Returns the caller, for ownership and ACL checks.
     pub fn caller(&self) -> Caller {
         let Identity { user, admin, judged, .. } = self.identity;
         Caller { user: user.clone(), groups: self.groups.clone(), admin: *admin, judged: *judged }
     }
 
-    /// The owner that a request names, or else the caller.
+    /// Returns the owner that the request specifies, or the calling user if `requested` is empty.
     pub fn owner(&self, named: String) -> Result<String, Error> {
         if named.len() > USER_LENGTH_MAX {
-            return Err(Error::invalid(format!("an owner's name of {} bytes", named.len())));
+            return Err(Error::invalid(format!(
+                "owner name of {} bytes exceeds the maximum of {USER_LENGTH_MAX}",
+                named.len()
+            )));
         }
         Ok(if named.is_empty() { self.identity.user.clone() } else { named })
     }
 }
 
 impl<L: Log> Om<L> {
-    /// Puts the parts together.
+    /// Creates the service on top of an open log.
     pub fn new(log: L, config: Config, cluster: ClusterId, key: TokenKey, env: Env, scm: Arc<dyn Scm>) -> Self {
         let metrics = Metrics::new();
         let scm = Arc::new(MarkedScm::new(scm));
@@ -164,17 +169,17 @@ impl<L: Log> Om<L> {
         self.log.time().unwrap_or_else(|| GroupTime::at(self.env.clock.now_ms()))
     }
 
-    /// Returns the group's date. Whatever is compared with a time in the rows uses it, not the machine's clock.
+    /// Returns the group's current time. Compare timestamps in the rows with this time, not with the machine's clock.
     pub fn now_ms(&self) -> u64 {
         self.time().now_ms
     }
 
-    /// Members of the group, as execute judges inline values by.
+    /// Returns the number of group members, which determines whether the core allows inline values.
     fn members(&self) -> u32 {
         self.log.state().members
     }
 
-    /// Most bytes of an inline value where a bucket may have them.
+    /// Returns the maximum size in bytes of an inline value, for buckets that allow inline values.
     fn inline_setting(&self) -> u32 {
         self.config.inline_max.get() as u32
     }
@@ -182,9 +187,9 @@ impl<L: Log> Om<L> {
     async fn serve(&self, call: IncomingCall) -> Result<Bytes, Error> {
         let started = self.env.clock.boot();
         let request = OmRequest::decode(call.request.clone())
-            .map_err(|error| Error::invalid(format!("the request is malformed: {error}")))?;
+            .map_err(|error| Error::invalid(format!("failed to decode the request: {error}")))?;
         let op = request.op.ok_or_else(|| {
-            Error::new(ErrorCode::NotSupported, "the request names no operation that this build knows")
+            Error::new(ErrorCode::NotSupported, "the request's operation is missing or unknown to this OM version")
         })?;
         let (action, resource) = action::of(&op);
         let identity = Identity::of(&call, request.judged, &self.config.admins);
@@ -202,7 +207,7 @@ impl<L: Log> Om<L> {
         match &result {
             Err(error) if error.code == ErrorCode::Corrupt => self.log.report_damage(&error.message),
             Err(error) if error.code == ErrorCode::Internal => {
-                tracing::error!(%error, op = action.name(), request_id = call.request_id, "a call failed");
+                tracing::error!(%error, op = action.name(), request_id = call.request_id, "request failed");
             }
             _ => {}
         }
@@ -232,12 +237,12 @@ impl<L: Log> Om<L> {
         self.dispatch(&context, op).await
     }
 
-    /// The rights that an operation needs, where lists are in force.
+    /// Returns the ACL permissions that an operation requires, or none if ACLs are disabled.
     fn needs(&self, op: &om_request::Op) -> Result<Vec<Need>, Error> {
         if self.config.acl_enabled { access::needs(op) } else { Ok(Vec::new()) }
     }
 
-    /// Judges the rights of a read; those of a change are judged when it is made.
+    /// Checks the ACLs for a read. For a write, the core checks the ACLs when it executes the command.
     async fn judge(&self, context: &Context<'_>) -> Result<(), Error> {
         if context.needs.is_empty() || context.identity.admin {
             return Ok(());
@@ -334,7 +339,7 @@ impl<L: Log> Om<L> {
         }
     }
 
-    /// Whether the caller knows where buckets are; 0 = it does not care.
+    /// Checks that the caller's shard map is current. Version 0 skips the check.
     fn check_shard_map(&self, version: u64) -> Result<(), Error> {
         if version == 0 {
             return Ok(());
@@ -343,23 +348,24 @@ impl<L: Log> Om<L> {
         if version == current {
             return Ok(());
         }
-        let message = format!("shard map version {version} is not current; it is {current}");
+        let message = format!("shard map version {version} is stale; the current version is {current}");
         Err(Error::new(ErrorCode::ShardMoved, message).with_retry(RetryClass::AfterRefresh))
     }
 
-    /// Proposes a change of a call.
+    /// Proposes the command of a call, unless the OM is fenced after a rollback.
     async fn change(&self, context: &Context<'_>, command: Command) -> Result<Bytes, Error> {
         self.admit_change().await?;
         self.propose(context, command).await
     }
 
-    /// Proposes a command of a call even if the OM is behind; for commands that write no rows.
+    /// Proposes the command of a call even if the OM is fenced after a rollback. Use it only for commands that write no
+    /// rows.
     async fn propose(&self, context: &Context<'_>, command: Command) -> Result<Bytes, Error> {
         let change = Change { by: context.caller(), needs: context.needs.clone(), command };
         self.log.propose(context.id(), change).await
     }
 
-    /// Reads rows on a thread that may block: for what reads many.
+    /// Waits for a read barrier and runs `read` on a blocking thread. Use it for requests that read many rows.
     async fn read_many<T: Send + 'static>(
         &self,
         read: impl FnOnce(&NamespaceView<'_>) -> Result<T, crate::core::Stop> + Send + 'static,
@@ -367,7 +373,7 @@ impl<L: Log> Om<L> {
         self.log.read_barrier().await?;
         let (store, directories) = (self.log.store(), self.directories.clone());
         let page = tokio::task::spawn_blocking(move || {
-            // A page shows one moment.
+            // Read from a snapshot, so that the page is consistent.
             let snapshot = store.snapshot();
             read(&NamespaceView::cached(&*snapshot, &directories))
         });
@@ -381,15 +387,16 @@ impl<L: Log> CallHandler for Om<L> {
     }
 }
 
-/// An answer, encoded.
+/// Encodes a response.
 fn reply(op: om_response::Op) -> Bytes {
     OmResponse { op: Some(op) }.encode_to_vec().into()
 }
 
-/// What the core answered.
+/// Decodes a reply from the core.
 fn decode_reply(bytes: Bytes) -> Result<om_response::Op, Error> {
-    let reply = OmResponse::decode(bytes).map_err(|error| Error::internal(format!("our own reply: {error}")))?;
-    reply.op.ok_or_else(|| Error::internal("our own reply is empty"))
+    let reply = OmResponse::decode(bytes)
+        .map_err(|error| Error::internal(format!("failed to decode the command's reply: {error}")))?;
+    reply.op.ok_or_else(|| Error::internal("the command's reply is empty"))
 }
 
 fn record(identity: &Identity, action: Action, resource: &Resource, outcome: Outcome<'_>, request_id: &str) {

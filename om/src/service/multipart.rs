@@ -1,4 +1,4 @@
-//! Multipart uploads.
+//! Handlers for multipart upload requests.
 
 use bytes::Bytes;
 use ozone_common::Error;

@@ -1,4 +1,4 @@
-//! Renewal of read leases, and their effect on the purge. See [`crate::blocks::read_leases`].
+//! Renews read leases, and keeps the key purge from freeing leased blocks. See [`crate::blocks::read_leases`].
 
 use bytes::Bytes;
 use ozone_common::Error;
@@ -13,9 +13,9 @@ use crate::background::key_purge::Plan;
 use crate::core::command::Command;
 use crate::log::Log;
 
-/// LIMIT: blocks of one request. Clients send half as many.
+/// LIMIT: maximum number of blocks in one renewal request. Clients send at most half as many.
 const RENEWED_MAX: usize = 2048;
-/// LIMIT: blocks whose deletion one command postpones.
+/// LIMIT: maximum number of blocks whose deletion one command postpones.
 const DEFERRED_MAX: usize = 50_000;
 
 impl<L: Log> Om<L> {
@@ -61,7 +61,7 @@ impl<L: Log> Om<L> {
         Ok((id, block, leased.offset))
     }
 
-    /// Keeps the purge from freeing leased blocks. Returns its next step, or `None` if `plan` may be carried out.
+    /// Keeps the purge from freeing leased blocks. Returns the purge's next step, or `None` if `plan` may be executed.
     pub(crate) async fn hold_back_for_readers(&self, plan: &Plan) -> Result<Option<Step>, Error> {
         let now = self.env.clock.boot();
         let unknown_for = self.read_leases.unknown_for(self.log.state().term, now);

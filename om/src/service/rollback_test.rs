@@ -1,4 +1,4 @@
-//! An OM on older state, against an SCM that stores its mark.
+//! Tests an OM that starts on older state, against an SCM that stores the OM's high-water mark.
 
 use std::sync::atomic::Ordering;
 
@@ -11,7 +11,7 @@ use crate::background::{Step, grant_expiry, key_purge};
 use crate::log::Log;
 use crate::tables::marks;
 
-/// Returns an OM that has run a bucket, a grant and a key, with an SCM that keeps marks.
+/// Returns an OM that has created a bucket, a grant and a key, with an SCM that stores marks.
 async fn history() -> (Setup, om::Grant) {
     let it = setup(1000, |_| {});
     *it.scm.marks.lock() = Some(scm::MarksCompared::default());
@@ -21,7 +21,7 @@ async fn history() -> (Setup, om::Grant) {
     (it, grant)
 }
 
-/// Returns the OM of [`history`] and an SCM that has seen the same OM commit a second key.
+/// Returns an OM with the state of [`om_with_history`], whose SCM has seen the same OM commit a second key.
 async fn older() -> Setup {
     let ((newer, grant), (older, _)) = (history().await, history().await);
     newer.put("second", &grant, 1).await.unwrap();
@@ -58,7 +58,7 @@ async fn an_older_om_reads_but_changes_and_frees_nothing() {
     assert_behind(&acquire(&it).await.unwrap_err(), "OM");
     let applied = it.om.log.state().applied;
     assert_eq!(purge(&it).await.unwrap(), Step::Idle);
-    assert_eq!(it.om.log.state().applied, applied, "not even a grant expires");
+    assert_eq!(it.om.log.state().applied, applied, "a fenced OM must not expire grants");
     assert_behind(&it.om.admit_deletes().await.unwrap_err(), "OM");
     it.get("first", false).await.unwrap();
 }
@@ -67,7 +67,7 @@ async fn an_older_om_reads_but_changes_and_frees_nothing() {
 async fn an_older_om_stays_behind_after_it_has_overtaken_the_mark() {
     let it = older().await;
     it.scm.down.store(true, Ordering::SeqCst);
-    create_volume(&it).await.expect("changes without blocks go on while the SCM is down");
+    create_volume(&it).await.expect("changes without blocks must succeed while the SCM is down");
     for _ in 0..20 {
         it.om.admit_deletes().await.unwrap_err();
         it.om.log.propose_internal(crate::core::command::Command::AddShard).await.unwrap();

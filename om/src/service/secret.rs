@@ -1,4 +1,4 @@
-//! S3 secrets.
+//! Handlers for S3 secret requests.
 
 use bytes::Bytes;
 use ozone_common::limits::USER_LENGTH_MAX;
@@ -13,7 +13,7 @@ use crate::log::Log;
 use crate::tables;
 
 impl<L: Log> Om<L> {
-    /// 64 hexadecimal digits.
+    /// Generates a random secret key of 64 hexadecimal digits.
     pub(super) fn fresh_secret(&self) -> String {
         let mut random = [0; 32];
         self.env.rng.fill(&mut random);
@@ -30,7 +30,7 @@ impl<L: Log> Om<L> {
             }
             return self.change(context, Command::GetSecret { user, create: request.create, fresh }).await;
         }
-        // As long as AWS's, which some clients check.
+        // Access keys have 20 characters, as in AWS, because some clients check the length.
         const DIGITS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
         let mut random = [0; 18];
         self.env.rng.fill(&mut random);
@@ -44,7 +44,8 @@ impl<L: Log> Om<L> {
         self.change(context, Command::RevokeSecret { user: check_name(user, "user")?, access_key }).await
     }
 
-    /// A secret with all that its user was given; or only that, of a user who has none.
+    /// Returns the secret of an access key, with its user's policies and tenant role. A federated user has no secret,
+    /// so the response contains only the policies and the role.
     pub(super) async fn lookup_secret(&self, request: om::LookupSecret) -> Result<Bytes, Error> {
         self.log.read_barrier().await?;
         let store = self.log.store();
@@ -54,7 +55,7 @@ impl<L: Log> Om<L> {
             user if !user.is_empty() => om::Secret { user, ..om::Secret::default() },
             _ => {
                 let row = tables::secret::get(&*view, &request.access_key).map_err(broken)?;
-                let row = row.ok_or_else(|| Error::new(ErrorCode::SecretNotFound, "no secret has this access key"))?;
+                let row = row.ok_or_else(|| Error::new(ErrorCode::SecretNotFound, "access key not found"))?;
                 let secret = describe_secret(&request.access_key, row, false);
                 om::Secret { admin: self.config.admins.contains(&secret.user), ..secret }
             }
@@ -70,14 +71,16 @@ impl<L: Log> Om<L> {
     }
 }
 
-/// A user's name becomes an access key, which stands in headers and query strings: no control characters, no slash, no white space.
+/// Validates the name of a user, group or policy. A user name also serves as an access key in HTTP headers and query
+/// strings, so names must not contain control characters, white space, `/`, `,` or `=`.
 pub(super) fn check_name(name: String, what: &str) -> Result<String, Error> {
     let fits = !name.is_empty() && name.len() <= USER_LENGTH_MAX;
     if fits && name.bytes().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'/' | b',' | b'=')) {
         Ok(name)
     } else {
         Err(Error::invalid(format!(
-            "{what} name `{}`: 1 to {USER_LENGTH_MAX} visible ASCII characters without `/`, `,` and `=` are needed",
+            "invalid {what} name `{}`: expected 1 to {USER_LENGTH_MAX} visible ASCII characters except \
+             `/`, `,` and `=`",
             name.escape_debug()
         )))
     }

@@ -1,4 +1,4 @@
-//! The service from call to answer, on a local log and a scripted SCM.
+//! Tests the service from request to response, with an in-memory log and a fake SCM.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -47,7 +47,7 @@ pub(super) fn setup(room: u32, change: impl FnOnce(&mut Config)) -> Setup {
 }
 
 impl Setup {
-    /// Starts a new process on the same rows, in the next term.
+    /// Simulates a restart: creates a new service on the same rows, in the next term.
     pub(super) fn restart(self) -> Self {
         let Om { log, config, cluster, env, .. } = self.om;
         log.term.fetch_add(1, Ordering::SeqCst);
@@ -78,7 +78,7 @@ impl Setup {
         self.calls.fetch_add(1, Ordering::SeqCst)
     }
 
-    /// As a program of alice.
+    /// Sends a request as a client of the user `alice`.
     pub(super) async fn call(&self, op: Op) -> Result<Reply, Error> {
         self.call_as(
             client(1, "alice"),
@@ -189,12 +189,12 @@ async fn a_key_is_put_found_and_deleted_with_tokens_that_datanodes_accept() {
     let first = BlockId::new(block(range, 0, 1).id).unwrap();
     let key = it.secret.token_key();
     let claims = token.claims().unwrap();
-    assert_eq!(claims.expires_ms, grant.expires_ms - 30_000, "tokens end earlier by the skew bound");
+    assert_eq!(claims.expires_ms, grant.expires_ms - 30_000, "tokens expire early by the maximum clock skew");
     key.check(&claims, &token.mac, Operations::WRITE, first, range.epoch, 1_000_000).unwrap();
     assert_eq!(claims.max_length, 1 << 20);
 
     it.put("cat.jpg", &grant, 0).await.unwrap();
-    assert_eq!(code(it.put("dog.jpg", &grant, 0).await), ErrorCode::InvalidBlock, "used once");
+    assert_eq!(code(it.put("dog.jpg", &grant, 0).await), ErrorCode::InvalidBlock, "a block can be committed only once");
     let found = it.get("cat.jpg", false).await.unwrap();
     let located = &found.blocks[0];
     assert_eq!(located.replicas, [1, 2, 3].map(node));
@@ -209,7 +209,7 @@ async fn a_key_is_put_found_and_deleted_with_tokens_that_datanodes_accept() {
     assert_eq!(code(it.get("cat.jpg", false).await), ErrorCode::KeyNotFound);
     it.check();
 
-    // Nothing goes to the SCM while a reader may hold a token; then all in one batch, once.
+    // No blocks go to the SCM while a reader may hold a token. Afterwards, they are sent once, in one batch.
     let Step::After(ms) = key_purge::step(&it.om).await.unwrap() else { panic!() };
     assert_eq!(ms, 60_000);
     it.clock.advance(ms);
@@ -248,7 +248,7 @@ async fn a_read_lease_keeps_only_its_blocks_and_only_up_to_its_limit() {
         it.clock.advance(30_000);
         renew(&read, false).await.unwrap();
         it.clock.advance(30_000);
-        assert_eq!(freed().await, [1], "the block that nobody reads is freed on time");
+        assert_eq!(freed().await, [1], "the block without a lease is freed on time");
     }
     let fresh = renew(&read, true).await.unwrap();
     let (token, id) = (fresh[0].token.as_ref().unwrap(), BlockId::new(read[0].block.unwrap().id).unwrap());
@@ -270,7 +270,7 @@ async fn deletes_that_fall_due_one_by_one_are_not_chased() {
     let it = setup(1000, |_| {});
     it.bucket().await;
     let grant = it.grant(10).await;
-    // Each but the first deletes a block.
+    // Each put after the first overwrites the key, which deletes a block.
     for block in 0..3 {
         it.clock.advance(1);
         it.put("key", &grant, block).await.unwrap();
@@ -286,7 +286,7 @@ async fn a_trickle_of_deletes_reaches_the_scm_in_few_batches() {
     let it = setup(1000, |_| {});
     it.bucket().await;
     let grant = it.grant(20).await;
-    // For a second; each but the first deletes a block, which is due a minute later.
+    // Overwrite the key for one second. Each put after the first deletes a block, which is due a minute later.
     for block in 0..20 {
         it.put("key", &grant, block).await.unwrap();
         it.clock.advance(GAP_MS);
@@ -323,7 +323,11 @@ async fn a_repeated_acquire_gets_the_same_grant_and_wastes_no_blocks() {
     assert_eq!(first, again);
     let Reply::Grant(first) = first else { panic!() };
     let next = it.grant(10).await;
-    assert_eq!(next.ranges[0].first_local, first.ranges[0].first_local + 10, "given back, then given out");
+    assert_eq!(
+        next.ranges[0].first_local,
+        first.ranges[0].first_local + 10,
+        "the blocks of the retry return to the pool"
+    );
     assert_eq!(next.ranges[0].container, first.ranges[0].container, "small writers share a container");
 }
 
@@ -354,7 +358,7 @@ async fn a_failed_write_raises_the_epoch_before_it_commits() {
             ..Default::default()
         }))
     };
-    assert_eq!(code(commit(higher).await), ErrorCode::InvalidBlock, "not recorded yet");
+    assert_eq!(code(commit(higher).await), ErrorCode::InvalidBlock, "the higher epoch is not recorded yet");
     assert_eq!(code(report(grant.id, client(2, "bob")).await), ErrorCode::GrantExpired, "another writer's grant");
     assert_eq!(it.scm.count(|op| matches!(op, scm_request::Op::ReportFailedReplicas(_))), 0);
     let Reply::FailedWrite(reply) = report(grant.id, client(1, "alice")).await.unwrap() else { panic!() };
@@ -367,7 +371,7 @@ async fn a_failed_write_raises_the_epoch_before_it_commits() {
     commit(higher).await.unwrap();
     assert_eq!(it.get("k", false).await.unwrap().blocks[0].replicas, [node(1), node(3)]);
     let next = it.grant(5).await;
-    assert_ne!(next.ranges[0].epoch, range.epoch, "nobody gets blocks of the old membership");
+    assert_ne!(next.ranges[0].epoch, range.epoch, "new grants must not use the old epoch");
     it.check();
 }
 
@@ -394,7 +398,7 @@ async fn a_grant_that_is_not_renewed_ends_and_its_ids_are_freed() {
     while key_purge::step(&it.om).await.unwrap() == Step::Again {}
     let freed: u32 =
         it.scm.deletes.lock().iter().flat_map(|d| &d.containers).flat_map(|c| &c.ranges).map(|r| r.count).sum();
-    assert_eq!(freed, 9, "ten ids but the committed one");
+    assert_eq!(freed, 9, "all ten IDs are freed except the committed one");
 }
 
 #[tokio::test]
@@ -420,7 +424,7 @@ async fn the_pool_asks_the_scm_rarely_and_keeps_off_excluded_nodes() {
     it.scm.down.store(true, Ordering::SeqCst);
     it.clock.advance(Config::default().pool_ttl.as_millis());
     let acquire = om::AcquireGrant { blocks: 5, max_block_length: 1 << 20, ..Default::default() };
-    assert_eq!(code(it.call(Op::AcquireGrant(acquire)).await), ErrorCode::SafeMode, "stale ids are not given out");
+    assert_eq!(code(it.call(Op::AcquireGrant(acquire)).await), ErrorCode::SafeMode, "expired IDs are not granted");
 }
 
 #[tokio::test]
@@ -433,15 +437,15 @@ async fn locations_are_cached_refreshed_on_demand_and_survive_an_scm_that_is_awa
     for _ in 0..5 {
         it.get("a", false).await.unwrap();
     }
-    assert_eq!(asked(), 0, "learnt with the blocks");
+    assert_eq!(asked(), 0, "the allocation cached the location");
     it.clock.advance(1000);
     it.get("a", true).await.unwrap();
     it.get("a", true).await.unwrap();
-    assert_eq!(asked(), 1, "refreshes at the same moment share an answer");
+    assert_eq!(asked(), 1, "simultaneous refreshes share one request");
     it.clock.advance(61_000);
     it.get("a", false).await.unwrap();
     it.get("a", false).await.unwrap();
-    assert_eq!(asked(), 2, "past its life an entry is asked for once");
+    assert_eq!(asked(), 2, "an expired entry is fetched once");
     it.scm.down.store(true, Ordering::SeqCst);
     it.get("a", false).await.unwrap();
     it.clock.advance(1000);
@@ -454,13 +458,13 @@ async fn the_pool_drops_all_ids_of_closed_containers() {
     it.grant(1).await;
     *it.scm.closed.lock() = vec![1, 2, 3];
     it.clock.advance(100);
-    assert_eq!(it.grant(1).await.ranges[0].container, 4, "the one that is still open");
+    assert_eq!(it.grant(1).await.ranges[0].container, 4, "only container 4 is still open");
     it.scm.closed.lock().push(4);
     it.clock.advance(100);
     assert!(it.grant(1).await.ranges[0].container > 4);
     it.scm.down.store(true, Ordering::SeqCst);
     it.clock.advance(100);
-    assert!(it.grant(1).await.ranges[0].container > 4, "the pool serves while the SCM is down");
+    assert!(it.grant(1).await.ranges[0].container > 4, "the pool grants blocks while the SCM is down");
 }
 
 #[tokio::test]
@@ -523,7 +527,7 @@ async fn inline_values_are_verified_on_commit_and_returned_with_their_checksum()
 #[tokio::test]
 async fn inline_values_travel_in_the_commit_where_the_group_or_the_bucket_allows() {
     let it = setup(1000, |_| {});
-    assert_eq!(it.bucket().await.inline_max, 0, "one member is not two copies");
+    assert_eq!(it.bucket().await.inline_max, 0, "a single OM cannot provide two replicas");
     let commit = || {
         it.call(Op::CommitKey(om::CommitKey {
             bucket: address(),
@@ -639,7 +643,7 @@ async fn secrets_are_for_their_users_and_proven_gateways() {
     assert_eq!(
         code(ask(client(3, "bob"), "alice", get("alice")).await),
         ErrorCode::PermissionDenied,
-        "a call's user of a client is not believed"
+        "a client cannot act as another user"
     );
     assert_eq!(code(ask(client(2, "root"), "root", get("a/b")).await), ErrorCode::InvalidArgument);
     let look = |key: &str| Op::LookupSecret(om::LookupSecret { access_key: key.into(), ..Default::default() });
@@ -652,7 +656,7 @@ async fn secrets_are_for_their_users_and_proven_gateways() {
     assert_eq!(code(ask(gateway(), "", look("alice")).await), ErrorCode::SecretNotFound);
 }
 
-/// A group serves two shards; whoever knows only one is told, before anything happens.
+/// After a second shard is added, a request with the old shard map is rejected before it is executed.
 #[tokio::test]
 async fn a_stale_shard_map_is_sent_for_the_new_one() {
     let it = setup(10, |_| {});

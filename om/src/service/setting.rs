@@ -1,4 +1,4 @@
-//! Settings of buckets.
+//! Handlers for bucket settings, such as policies, lifecycle rules and notifications.
 
 use bytes::Bytes;
 use ozone_common::id::BucketId;
@@ -16,7 +16,7 @@ use crate::prepare::convert;
 fn kind(number: i32) -> Result<SettingKind, Error> {
     match SettingKind::try_from(number) {
         Ok(SettingKind::Unspecified) | Err(_) => {
-            Err(Error::new(ErrorCode::NotSupported, format!("setting {number} is not known")))
+            Err(Error::new(ErrorCode::NotSupported, format!("unknown bucket setting {number}")))
         }
         Ok(kind) => Ok(kind),
     }
@@ -25,13 +25,13 @@ fn kind(number: i32) -> Result<SettingKind, Error> {
 fn check_length(kind: SettingKind, document: &[u8]) -> Result<(), Error> {
     let (length, most) = (document.len(), setting::length_max(kind));
     if length > most {
-        let text = format!("a setting {} of {length} bytes; {most} are the most", kind.as_str_name());
+        let text = format!("bucket setting {} of {length} bytes exceeds the maximum of {most}", kind.as_str_name());
         return Err(Error::new(ErrorCode::TooLarge, text));
     }
     Ok(())
 }
 
-/// A setting of a bucket that is made with it.
+/// Validates a setting that is part of a request to create a bucket.
 pub(super) fn first(set: om::Setting) -> Result<(SettingKind, Bytes), Error> {
     let (kind, document) = (kind(set.kind)?, set.document.unwrap_or_default());
     check_length(kind, &document)?;
@@ -59,7 +59,7 @@ impl<L: Log> Om<L> {
         let address = convert::address(request.address)?;
         self.log.read_barrier().await?;
         let store = self.log.store();
-        // One moment: the settings are those of the revision that stands beside them.
+        // Read from a snapshot, so that the settings match the revision in the bucket's row.
         let view = store.snapshot();
         let info = read::info_bucket(&*view, &address, self.inline_setting(), self.members())?;
         let settings = match info.settings {
@@ -129,7 +129,7 @@ mod tests {
         let found = look_up(&setup, 0).await;
         let revision = found.info.unwrap().settings;
         assert_eq!((found.settings.len(), found.settings[0].document().len()), (1, 20 << 10));
-        assert_eq!(look_up(&setup, revision).await.settings, Vec::new(), "it knows them");
+        assert_eq!(look_up(&setup, revision).await.settings, Vec::new(), "the caller already has this revision");
     }
 
     #[tokio::test]
@@ -152,7 +152,7 @@ mod tests {
             for _ in 0..10 {
                 step(&setup.om, &mut progress).await.unwrap();
             }
-            // Each goes at the third midnight after it was made.
+            // Each key expires at the third midnight after its creation.
             assert_eq!(setup.get("old", false).await.is_ok(), day < 3, "day {day}");
             assert_eq!(setup.get("new", false).await.is_ok(), day >= 2, "day {day}");
         }
@@ -175,9 +175,9 @@ mod tests {
         let left = || {
             crate::core::versions::lifecycle::next(&*setup.om.log.store(), b"", setup.om.env.clock.now_ms()).unwrap()
         };
-        // Each step is another leader's, which has the rows and no memory.
+        // Each step starts with empty progress, like a new leader that has only the rows.
         step(&setup.om, &mut Progress::default()).await.unwrap();
-        assert!(!left().expect("the pass is not over").pass.name.is_empty(), "it does not begin anew");
+        assert!(!left().expect("the pass is incomplete").pass.name.is_empty(), "the position must be saved");
         assert!(setup.get("a", false).await.is_err());
         assert!(setup.get("f", false).await.is_ok());
         for _ in keys {
@@ -208,7 +208,7 @@ mod tests {
         setup.check();
     }
 
-    /// Takes one POST and answers it; its document.
+    /// Accepts one POST request, responds with `status`, and returns the request's JSON body.
     async fn take(listener: &TcpListener, status: &str) -> serde_json::Value {
         let (mut stream, _) = listener.accept().await.unwrap();
         let mut request = Vec::new();
@@ -262,7 +262,7 @@ mod tests {
 
         let mut teller = notify::Teller::default();
         let (_, refused) = tokio::join!(teller.step(&it.om), take(&listener, "500"));
-        assert!(matches!(teller.step(&it.om).await, Ok(Step::After(1000))), "it is let alone for a while");
+        assert!(matches!(teller.step(&it.om).await, Ok(Step::After(1000))), "the bucket backs off");
         it.clock.advance(1000);
         let (_, taken) = tokio::join!(teller.step(&it.om), take(&listener, "200"));
         assert_eq!(refused, taken);
@@ -271,7 +271,7 @@ mod tests {
         assert_eq!(told(0, "eventName").as_deref(), Some("ObjectCreated:Put"));
         assert_eq!(told(1, "eventName").as_deref(), Some("ObjectRemoved:Delete"));
         assert_eq!(taken["Records"][0]["s3"]["object"]["key"], "a.jpg");
-        assert!(matches!(teller.step(&it.om).await, Ok(Step::Idle)), "nothing is left");
+        assert!(matches!(teller.step(&it.om).await, Ok(Step::Idle)), "the event queue is empty");
         it.check();
     }
 }

@@ -1,4 +1,4 @@
-//! Snapshots of buckets and directories.
+//! Handlers for snapshots of buckets and directories.
 
 use bytes::Bytes;
 use ozone_common::Error;
@@ -13,13 +13,14 @@ use crate::core::snapshots::{snapshot, snapshottable};
 use crate::log::Log;
 use crate::prepare::convert;
 
-/// Refuses a new snapshot's name that cannot be a part of a path. One with `:` would make `.snapshot` unlistable for Hadoop's clients.
+/// Rejects a snapshot name that is not a valid path component. A name with `:` would prevent Hadoop clients from
+/// listing `.snapshot`.
 fn check_name(name: &str) -> Result<(), Error> {
     let is_reserved = matches!(name, "" | "." | ".." | ".snapshot");
     let has_wrong_sign = name.chars().any(|sign| matches!(sign, '/' | ':') || sign.is_control());
     if is_reserved || has_wrong_sign || name.len() > PATH_PART_LENGTH_MAX {
-        let rule = format!("a file name of 1 to {PATH_PART_LENGTH_MAX} bytes without `:` and control characters");
-        return Err(Error::invalid(format!("a snapshot's name must be {rule}")));
+        let rule = format!("a file name of 1 to {PATH_PART_LENGTH_MAX} bytes without `:` or control characters");
+        return Err(Error::invalid(format!("invalid snapshot name: must be {rule}")));
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! How the service stands.
+//! Handlers for status and shard map requests.
 
 use std::time::Duration;
 
@@ -13,12 +13,14 @@ use crate::core::ShardMap;
 use crate::log::Log;
 use crate::tables::marks;
 
-/// How long an answer of the SCM about safe mode is good.
+/// Time for which the OM caches the SCM's safe mode status.
 const FRESH_MS: u64 = 200;
-/// Shorter than a gateway's readiness probe: a gateway serves reads while the SCM has no leader, so it must stay ready.
+/// Timeout for the SCM's safe mode status. It is shorter than a gateway's readiness probe, because a gateway can serve
+/// reads while the SCM has no leader and must therefore stay ready.
 const SCM_WAIT: Duration = Duration::from_secs(1);
 
-/// Whether grants can be had, as last heard: when, and what holds it where not.
+/// The cached result of the last check whether the SCM can allocate blocks: the time of the check, and the reason if
+/// the SCM cannot.
 #[derive(Default)]
 pub(super) struct Writable(Mutex<Option<(u64, Option<String>)>>);
 
@@ -49,7 +51,7 @@ impl<L: Log> Om<L> {
         })
     }
 
-    /// Which shards there are, as applied here.
+    /// Returns the shard map from this member's applied rows.
     pub(super) fn shards(&self) -> Result<ShardMap, Error> {
         ShardMap::read(&*self.log.store()).map_err(|error| crate::error::store(&error))
     }
@@ -59,7 +61,7 @@ impl<L: Log> Om<L> {
         Ok(reply(self.shards()?.describe()))
     }
 
-    /// What keeps writers from grants.
+    /// Returns the reason why the SCM cannot allocate blocks for grants, or `None` if it can.
     async fn obstacle(&self) -> Option<String> {
         let now_ms = self.env.clock.boot().as_millis() as u64;
         if let Some((at_ms, obstacle)) = &*self.writable.0.lock()
@@ -78,8 +80,8 @@ impl<L: Log> Om<L> {
                 Some(format!("the SCM is in safe mode: {}", rules.join("; ")))
             }
             Ok(scm_response::Op::SafeMode(_)) => None,
-            Ok(_) => Some("the SCM answers with something else than was asked".to_owned()),
-            Err(error) => Some(format!("the SCM cannot be asked: {error}")),
+            Ok(_) => Some("the SCM sent an unexpected response to SafeModeStatus".to_owned()),
+            Err(error) => Some(format!("failed to query the SCM: {error}")),
         };
         *self.writable.0.lock() = Some((now_ms, obstacle.clone()));
         obstacle

@@ -1,4 +1,4 @@
-//! A log of one member in memory and a container manager that answers from a script, for tests of what stands around them.
+//! Fakes for tests of the service and the background loops: an in-memory log with one member, and an SCM.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::core::{Core, NamespaceView, Settings, execute};
 use crate::log::{Call, GroupState, Log};
 use crate::tables::TABLES;
 
-/// Executes and applies at once; a repeated call gets its first answer.
+/// An in-memory log that executes and applies each command immediately. A retried call gets its first reply.
 pub(crate) struct LocalLog {
     store: Arc<dyn Store>,
     clock: Arc<dyn Clock>,
@@ -86,29 +86,29 @@ impl Log for LocalLog {
         self.store.clone()
     }
     fn report_damage(&self, found: &str) {
-        panic!("the store in memory is damaged: {found}");
+        panic!("the in-memory store is corrupt: {found}");
     }
     fn state(&self) -> GroupState {
         let members = self.members.load(Ordering::SeqCst) as u32;
         GroupState { term: 1, applied: self.inner.lock().0, leader: true, led: true, voter: true, members }
     }
     async fn administer(&self, _command: GroupCommand) -> Result<GroupReply, Error> {
-        Err(Error::new(ErrorCode::NotSupported, "there is no group"))
+        Err(Error::new(ErrorCode::NotSupported, "the in-memory log has no Raft group"))
     }
 }
 
-/// Containers without end, each of `room` blocks, on the nodes 1 to 3.
+/// A fake SCM that opens any number of containers on datanodes 1 to 3, each with `blocks_per_container` blocks.
 pub(crate) struct FakeScm {
     pub room: u32,
     pub down: AtomicBool,
     pub calls: Mutex<Vec<scm_request::Op>>,
-    /// Container → (next local number, epoch, members).
+    /// The next local block ID, the epoch and the member datanodes of each container.
     pub containers: Mutex<BTreeMap<u64, (u32, u32, Vec<NodeAddress>)>>,
     /// Containers that are no longer open.
     pub closed: Mutex<Vec<u64>>,
-    /// Blocks to delete, as queued.
+    /// The delete requests received so far.
     pub deletes: Mutex<Vec<scm::QueueDeletes>>,
-    /// Its answer to a comparison of marks; `None` for an SCM of an earlier release, which keeps none.
+    /// The response to `CompareMarks`. `None` simulates an SCM of an earlier release, which stores no marks.
     pub marks: Mutex<Option<scm::MarksCompared>>,
 }
 
@@ -177,7 +177,7 @@ impl FakeScm {
                 scm_response::Op::Containers(scm::ContainerList { containers: known.collect(), ..Default::default() })
             }
             scm_request::Op::ReportFailedReplicas(request) => {
-                let entry = containers.get_mut(&request.container).expect("a container of ours");
+                let entry = containers.get_mut(&request.container).expect("unknown container");
                 if entry.1 == request.epoch {
                     entry.1 += 1;
                     entry.2.retain(|node| !request.failed.contains(&node.datanode));
@@ -198,7 +198,7 @@ impl FakeScm {
                 }
                 scm_response::Op::MarksCompared(state.clone())
             }
-            other => panic!("the OM does not call {other:?}"),
+            other => panic!("unexpected request from the OM: {other:?}"),
         })
     }
 }
@@ -210,7 +210,7 @@ impl Scm for FakeScm {
     }
 }
 
-/// Everything from memory, at a clock that stands still.
+/// Returns an environment with an in-memory disk, a seeded RNG and a manual clock.
 pub(crate) fn env(clock: &Arc<ManualClock>) -> Env {
     Env { clock: clock.clone(), rng: Arc::new(SeededRng::new(1)), disk: Arc::new(MemDisk::new()) }
 }

@@ -1,4 +1,4 @@
-//! The repair of times that a wrong clock left in the rows, and housekeeping over many rows.
+//! Tests the repair of timestamps that a wrong clock left in the rows, and housekeeping over many rows.
 
 use bytes::Bytes;
 use ozone_common::env::Clock;
@@ -19,7 +19,7 @@ async fn initiate(setup: &Setup, key: String) {
     setup.call(Op::InitiateUpload(initiate)).await.unwrap();
 }
 
-/// Repairs all tables, and returns how many rows of each needed it.
+/// Repairs all tables, and returns the number of repaired rows in each table.
 async fn repair(setup: &Setup) -> Vec<usize> {
     let config = &setup.om.config;
     let lifetimes =

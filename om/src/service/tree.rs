@@ -1,4 +1,4 @@
-//! Directories of FILE_SYSTEM_OPTIMIZED buckets, and renames.
+//! Handlers for renames, and for the directories of `FILE_SYSTEM_OPTIMIZED` buckets.
 
 use bytes::Bytes;
 use ozone_common::Error;
@@ -85,7 +85,7 @@ impl<L: Log> Om<L> {
     pub(super) async fn content_summary(&self, request: om::GetContentSummary) -> Result<Bytes, Error> {
         let (address, path) = (convert::address(request.bucket)?, convert::path(request.path)?);
         self.log.read_barrier().await?;
-        // The row and its counters are of one moment.
+        // Read from a snapshot, so that the row and its usage counters are consistent.
         let summary = stat::summary(
             &NamespaceView::cached(&*self.log.store().snapshot(), &self.directories),
             &address,

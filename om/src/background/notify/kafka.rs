@@ -1,8 +1,9 @@
-//! Puts records into topics of Apache Kafka that an admin named.
+//! Produces records to the Apache Kafka topics in `om.kafka_topics`.
 //!
-//! A topic's partitions are asked for once, and anew after something failed. Records of one key go to one partition, where they stay in order.
+//! The producer fetches a topic's partitions once, and again after a failure. Records with the same key go to the same
+//! partition, which keeps them in order.
 //!
-//! LIMIT: neither TLS nor SASL.
+//! LIMIT: TLS and SASL are not supported.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -19,30 +20,30 @@ use rskafka::chrono::DateTime;
 use rskafka::client::ClientBuilder;
 use rskafka::client::partition::{Compression, PartitionClient, UnknownTopicHandling};
 
-/// What a topic gets.
+/// A Kafka record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Record {
-    /// Says with which others it stays in order.
+    /// The partitioning key. Records with the same key stay in order.
     pub key: Bytes,
-    /// Its bytes.
+    /// The payload.
     pub value: Bytes,
-    /// UTC.
+    /// The timestamp, in milliseconds since the Unix epoch.
     pub time_ms: u64,
 }
 
-/// Reads the address of a topic: its brokers, and its name.
+/// Parses the address of a topic into its brokers and its name.
 ///
 /// # Errors
-/// `InvalidArgument` for anything but `host:port[,host:port…]/topic`.
+/// `InvalidArgument` if the address does not have the form `host:port[,host:port…]/topic`.
 pub fn parse(address: &str) -> Result<(Vec<String>, &str), Error> {
     let refuse =
-        || Error::invalid(format!("`{address}`: brokers and a topic such as host:port,host:port/topic are needed"));
+        || Error::invalid(format!("invalid Kafka address `{address}`: expected host:port[,host:port...]/topic"));
     let (brokers, topic) = address.split_once('/').ok_or_else(refuse)?;
     let is_broker = |broker: &str| {
         let parts = broker.rsplit_once(':');
         parts.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
     };
-    // Kafka's own rule (org.apache.kafka.common.internals.Topic).
+    // These are Kafka's rules for topic names (org.apache.kafka.common.internals.Topic).
     let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     let is_topic = (1..=249).contains(&topic.len()) && topic.bytes().all(is_name) && topic != "." && topic != "..";
     if !is_topic || !brokers.split(',').all(is_broker) {
@@ -51,19 +52,19 @@ pub fn parse(address: &str) -> Result<(Vec<String>, &str), Error> {
     Ok((brokers.split(',').map(str::to_owned).collect(), topic))
 }
 
-/// Topics that were written to, by address.
+/// A Kafka producer, which caches the partition clients of each topic by the topic's address.
 #[derive(Default)]
 pub struct Topics(Mutex<BTreeMap<String, Arc<Vec<PartitionClient>>>>);
 
 fn failed(address: &str, why: impl Display) -> Error {
-    Error::new(ErrorCode::Unavailable, format!("{address}: {why}"))
+    Error::new(ErrorCode::Unavailable, format!("failed to produce to Kafka topic {address}: {why}"))
 }
 
 impl Topics {
-    /// Puts records into a topic, each once at least, and returns once all replicas in sync have them.
+    /// Writes each record to a topic at least once, and returns when all in-sync replicas have the records.
     ///
     /// # Errors
-    /// `Unavailable` where not all of them are there within `patience`.
+    /// `Unavailable` if the brokers do not acknowledge all records within `timeout`.
     pub async fn put(&self, address: &str, records: Vec<Record>, patience: Duration) -> Result<(), Error> {
         let put = async {
             let known = self.0.lock().get(address).cloned();
@@ -86,7 +87,7 @@ impl Topics {
             Ok(())
         };
         let outcome = tokio::time::timeout(patience, put).await;
-        let outcome = outcome.unwrap_or_else(|_| Err(failed(address, format_args!("no answer within {patience:?}"))));
+        let outcome = outcome.unwrap_or_else(|_| Err(failed(address, format_args!("timeout after {patience:?}"))));
         if outcome.is_err() {
             self.0.lock().remove(address);
         }
@@ -100,7 +101,7 @@ impl Topics {
         let client = client.map_err(|error| failed(address, error))?;
         let topics = client.list_topics().await.map_err(|error| failed(address, error))?;
         let topic = topics.into_iter().find(|topic| topic.name == name).filter(|topic| !topic.partitions.is_empty());
-        let topic = topic.ok_or_else(|| failed(address, "there is no such topic"))?;
+        let topic = topic.ok_or_else(|| failed(address, "topic not found"))?;
         let open = topic.partitions.iter().map(|at| client.partition_client(name, *at, UnknownTopicHandling::Error));
         let partitions = Arc::new(try_join_all(open).await.map_err(|error| failed(address, error))?);
         self.0.lock().insert(address.to_owned(), partitions.clone());
@@ -120,7 +121,8 @@ mod tests {
     const PATIENCE: Duration = Duration::from_secs(5);
     const PARTITIONS: i32 = 3;
 
-    /// What a broker answers to a request (kafka.apache.org/protocol): API versions 0, metadata 1 and produce 3 of a topic `events` that it has alone.
+    /// Returns the response of a fake broker that is the only host of the topic `events`. The broker supports
+    /// ApiVersions v0, Metadata v1 and Produce v3 (kafka.apache.org/protocol).
     fn answer(api: i16, body: &[u8], at: SocketAddr, refuses: bool) -> Vec<u8> {
         let text = |text: &str| [&(text.len() as i16).to_be_bytes()[..], text.as_bytes()].concat();
         let number = |number: i32| number.to_be_bytes().to_vec();
@@ -142,7 +144,7 @@ mod tests {
                 [number(1), broker, number(7), number(1), topic, partitions].concat()
             }
             _ => {
-                // Behind no transaction, acks, a timeout, one topic, its name and one partition.
+                // Skip the null transactional ID, acks, timeout, topic count, topic name and partition count.
                 let partition = body[2 + 2 + 4 + 4 + 8 + 4..][..4].to_vec();
                 let code = if refuses { vec![0, 3] } else { vec![0, 0] };
                 let outcome = [partition, code, vec![0; 8], vec![0xff; 8]].concat();
@@ -151,7 +153,7 @@ mod tests {
         }
     }
 
-    /// Serves a connection; gives what was produced.
+    /// Serves one connection, and returns the bodies of its Produce requests.
     async fn serve(mut stream: TcpStream, at: SocketAddr, refuses: bool) -> Vec<Vec<u8>> {
         let mut produced = Vec::new();
         while let Ok(length) = stream.read_u32().await {
@@ -160,7 +162,7 @@ mod tests {
             let (api, version) = (i16::from_be_bytes([request[0], request[1]]), request[3]);
             let client = usize::from(u16::from_be_bytes([request[8], request[9]]));
             let body = &request[10 + client..];
-            // Versions of which the broker has none are answered so that an older one is tried.
+            // Reject newer versions of ApiVersions, so that the client falls back to version 0.
             let told = match (api, version) {
                 (18, 1..) => vec![0, 35, 0, 0, 0, 0],
                 _ => answer(api, body, at, refuses),
@@ -190,7 +192,7 @@ mod tests {
             let at = listener.local_addr().unwrap();
             let broker = tokio::spawn(async move {
                 let mut connections = tokio::task::JoinSet::new();
-                // Until the client has gone and nobody comes any more.
+                // Accept connections until none has arrived for a second.
                 while let Ok(Ok((stream, _))) = tokio::time::timeout(Duration::from_secs(1), listener.accept()).await {
                     connections.spawn(serve(stream, at, refuses));
                 }
@@ -201,7 +203,7 @@ mod tests {
             let put = topics.put(&format!("{at}/events"), (0..20).map(record).collect(), PATIENCE).await;
             assert_eq!(put.is_err(), refuses, "{put:?}");
             let other = topics.put(&format!("{at}/others"), vec![record(1)], PATIENCE).await;
-            assert!(other.unwrap_err().message.contains("no such topic"));
+            assert!(other.unwrap_err().message.contains("topic not found"));
             drop(topics);
             let produced = broker.await.unwrap();
             let holds = |batch: &Vec<u8>, n: u8| batch.windows(20).any(|bytes| bytes == [b'a' + n; 20]);

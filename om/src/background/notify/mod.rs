@@ -1,8 +1,12 @@
-//! Tells webhooks and topics of Kafka what happens to keys (S3 User Guide, "Amazon S3 Event Notifications"), each event at least once and those of a bucket in order; in a topic
-//! with several partitions those of a key.
+//! Delivers bucket events to webhooks and Kafka topics (S3 User Guide, "Amazon S3 Event Notifications").
 //!
-//! Events are rows, written by the command that they tell of. One goes when everybody whom its bucket names for it has taken it; until then its bucket's
-//! others wait behind it, and other buckets' do not. What nobody takes for a day is dropped, and a bucket whose queue is full adds nothing to it ([`crate::core::event`]).
+//! Each event is delivered at least once, and the events of a bucket are delivered in order. In a topic with several
+//! partitions, only the events of the same key stay in order.
+//!
+//! An event is a row, written by the command that caused it. The row is deleted once all of its destinations have
+//! accepted the event. Until then, it blocks later events of the same bucket, but not the events of other buckets. An
+//! event that cannot be delivered for a day is dropped. New events are also dropped while their bucket's queue is full
+//! ([`crate::core::event`]).
 
 pub(crate) mod kafka;
 pub(crate) mod webhook;
@@ -35,51 +39,54 @@ use crate::tables::bucket::{self, BucketRow};
 use crate::tables::event::{self, EventRow, What};
 use crate::tables::{self, decode, setting};
 
-/// LIMIT: events of a bucket told at once, and buckets whose events are.
+/// LIMIT: maximum number of events of one bucket in a batch.
 const EVENTS_MAX: usize = 100;
+/// LIMIT: maximum number of buckets whose events are delivered concurrently.
 const BUCKETS_MAX: usize = 16;
-/// How long taking them may take.
+/// Timeout for delivering a batch to one destination.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// First pause after one that failed; doubles from there,
+/// Delay before the first retry of a failed delivery. The delay doubles with each further failure.
 const PAUSE_MIN_MS: u64 = 1000;
-/// up to this.
+/// Maximum delay between retries.
 const PAUSE_MAX_MS: u64 = 5 * 60 * 1000;
-/// LIMIT: how long an event waits.
+/// LIMIT: age at which an event that cannot be delivered is dropped.
 const LIFE_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// Buckets whose events were not taken: until when they are let alone, and for how long the next time.
+/// The time of the next retry and the current delay, in milliseconds, of each bucket whose last delivery failed.
 type Pauses = BTreeMap<BucketId, (u64, u64)>;
 
-/// The name in the settings of who is told.
+/// Returns the last part of a destination's ARN, which is its name in `om.webhooks` or `om.kafka_topics`.
 fn name_of(target: &str) -> &str {
     target.rsplit(':').next().unwrap_or_default()
 }
 
-/// Judges what a bucket asks for.
+/// Validates a bucket's notification configuration.
 ///
 /// # Errors
-/// `InvalidArgument` where it names somebody or an event that there is not.
+/// `InvalidArgument` if the configuration is malformed, or names an unknown destination or event type.
 pub(crate) fn check(config: &Config, document: Bytes) -> Result<(), Error> {
-    let notification = Notification::decode(document).map_err(|error| Error::invalid(error.to_string()))?;
+    let notification = Notification::decode(document)
+        .map_err(|error| Error::invalid(format!("malformed notification configuration: {error}")))?;
     for Rule { target, events, .. } in &notification.rules {
         let name = name_of(target);
         let is_known = config.webhooks.contains_key(name) || config.kafka_topics.contains_key(name);
         if !target.starts_with("arn:") || !is_known {
             let text = format!(
-                "unable to validate the destination `{target}`: neither om.webhooks nor om.kafka_topics has this name"
+                "unable to validate the destination `{target}`: expected an ARN that ends with a name from \
+                 om.webhooks or om.kafka_topics"
             );
             return Err(Error::invalid(text));
         }
         for wanted in events {
             if !What::ALL.iter().any(|what| is_meant(wanted, what.name())) {
-                return Err(Error::invalid(format!("the event `{wanted}` is never told here")));
+                return Err(Error::invalid(format!("event type `{wanted}` is not supported")));
             }
         }
     }
     Ok(())
 }
 
-/// Whether `s3:ObjectCreated:*` and its like mean an event.
+/// Returns whether a pattern such as `s3:ObjectCreated:*` matches the event type `name`.
 fn is_meant(wanted: &str, name: &str) -> bool {
     let Some(wanted) = wanted.strip_prefix("s3:") else { return false };
     wanted.strip_suffix('*').map_or(wanted == name, |group| group.ends_with(':') && name.starts_with(group))
@@ -93,7 +100,7 @@ fn covers(rule: &Rule, event: &EventRow) -> bool {
         && event.key.ends_with(rule.suffix.as_bytes())
 }
 
-/// As forms encode it: what S3 does with keys in events.
+/// Encodes a key as `application/x-www-form-urlencoded`, as S3 does in event messages.
 fn form_encoded(key: &[u8]) -> String {
     let mut text = String::with_capacity(key.len());
     for &byte in key {
@@ -106,7 +113,7 @@ fn form_encoded(key: &[u8]) -> String {
     text
 }
 
-/// A message of S3's version 2.1.
+/// Builds an event message in S3's JSON format, version 2.1.
 fn document<'e>(
     name: &str,
     owner: &str,
@@ -117,7 +124,7 @@ fn document<'e>(
         let what = What::from_number(event.what);
         let mut object = json!({
             "key": form_encoded(&event.key),
-            // The later of two events of a key has the greater one.
+            // Of two events for the same key, the later event has the greater sequencer.
             "sequencer": row_key.iter().skip(8).map(|byte| format!("{byte:02X}")).collect::<String>(),
         });
         if what.is_some_and(What::is_made) {
@@ -152,24 +159,25 @@ fn document<'e>(
     json!({ "Records": records }).to_string().into()
 }
 
-/// Events of a bucket that are next, and who is to be told what.
+/// The next events of one bucket, and the messages that deliver them.
 struct Letters {
     bucket: BucketId,
-    /// Key of the last event's row.
+    /// Row key of the last event in the batch.
     through: Bytes,
-    /// Of those that have waited for too long, the last one's.
+    /// Row key of the last event that is older than [`EVENT_TTL_MS`], if there is one.
     late_through: Option<Bytes>,
     to: Vec<Letter>,
 }
 
 enum Letter {
-    /// To a webhook: all of them at once.
+    /// One HTTP request that contains all the events.
     Post { url: String, document: Bytes },
-    /// To a topic: each by itself.
+    /// One Kafka record per event.
     Records { topic: String, records: Vec<kafka::Record> },
 }
 
-/// What is told of events of a bucket by one of its rules. Who is not in the settings any more is told nothing.
+/// Builds the delivery of `events` to the destination of `rule`. Returns `None` if the destination is no longer
+/// configured.
 fn letter(config: &Config, name: &str, owner: &str, rule: &Rule, events: &[&(Bytes, EventRow)]) -> Option<Letter> {
     let to = name_of(&rule.target);
     if let Some(url) = config.webhooks.get(to) {
@@ -210,7 +218,7 @@ fn letters(view: &dyn Read, config: &Config, id: BucketId, now_ms: u64) -> Resul
     Ok(Some(Letters { bucket: id, through, late_through, to }))
 }
 
-/// The first buckets with events that are not let alone.
+/// Returns the next batch of each of the first buckets that have events and are not backing off.
 fn plan(view: &dyn Read, config: &Config, pauses: &Pauses, now_ms: u64) -> Result<Vec<Letters>, Stop> {
     let (mut found, mut from) = (Vec::new(), Vec::new());
     while found.len() < BUCKETS_MAX {
@@ -225,13 +233,13 @@ fn plan(view: &dyn Read, config: &Config, pauses: &Pauses, now_ms: u64) -> Resul
     Ok(found)
 }
 
-/// Runs until `shutdown`.
+/// Runs the event notification loop until `shutdown` is cancelled.
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
     let teller = Mutex::new(Teller::default());
-    run("telling of events", &wakers.events, shutdown, || async { teller.lock().await.step(&om).await }).await;
+    run("event notification", &wakers.events, shutdown, || async { teller.lock().await.step(&om).await }).await;
 }
 
-/// See the module.
+/// Delivers events, and keeps the backoff of each bucket and the connections to Kafka between steps.
 #[derive(Default)]
 pub(crate) struct Teller {
     pauses: Pauses,
@@ -251,7 +259,7 @@ impl Teller {
         Ok(())
     }
 
-    /// Tells the next events of some buckets.
+    /// Delivers the next batch of events for up to [`BUCKETS_MAX`] buckets.
     pub(crate) async fn step<L: Log>(&mut self, om: &Om<L>) -> Result<Step, Error> {
         if !om.may_work().await {
             self.pauses.clear();
@@ -261,7 +269,7 @@ impl Teller {
         let (config, paused) = (om.config.clone(), self.pauses.clone());
         let found = tokio::task::spawn_blocking(move || plan(&*store, &config, &paused, now_ms))
             .await
-            .map_err(|error| Error::internal(format!("planning was interrupted: {error}")))??;
+            .map_err(|error| Error::internal(format!("the scan for queued events was interrupted: {error}")))??;
         if found.is_empty() {
             let next_ms = self.pauses.values().map(|(until_ms, _)| until_ms.saturating_sub(now_ms)).min();
             self.pauses.retain(|_, (until_ms, _)| *until_ms > now_ms);
@@ -274,7 +282,13 @@ impl Teller {
                 let pause_ms =
                     self.pauses.get(&bucket).map_or(PAUSE_MIN_MS, |(_, pause_ms)| (pause_ms * 2).min(PAUSE_MAX_MS));
                 self.pauses.insert(bucket, (now_ms + pause_ms, pause_ms));
-                tracing::warn!(%error, %bucket, pause_ms, is_late = late_through.is_some(), "events of a bucket are not taken");
+                tracing::warn!(
+                    %error,
+                    %bucket,
+                    pause_ms,
+                    dropped_expired = late_through.is_some(),
+                    "failed to deliver a bucket's event notifications; retrying"
+                );
                 let Some(late) = late_through else { continue };
                 through = late;
             } else {

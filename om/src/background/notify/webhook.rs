@@ -1,4 +1,4 @@
-//! Tells an HTTP server that an admin named of something: one POST, one answer.
+//! Delivers an event message to a webhook in `om.webhooks` with one HTTP POST request.
 
 use std::time::Duration;
 
@@ -10,30 +10,30 @@ use ozone_http_client::{BodyLimit, Client};
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
-/// Reads a URL that can be told something.
+/// Parses the URL of a webhook.
 ///
 /// # Errors
-/// `InvalidArgument` for anything but `http://host[:port]/path`.
+/// `InvalidArgument` if the URL does not have the form `http://host[:port]/path`.
 pub fn parse(url: &str) -> Result<Uri, Error> {
-    let uri: Uri = url.parse().map_err(|error| Error::invalid(format!("`{url}`: {error}")))?;
+    let uri: Uri = url.parse().map_err(|error| Error::invalid(format!("invalid webhook URL `{url}`: {error}")))?;
     match (uri.scheme_str(), uri.host()) {
         (Some("http"), Some(_)) => Ok(uri),
-        _ => Err(Error::invalid(format!("`{url}`: a URL such as http://host:port/path is needed"))),
+        _ => Err(Error::invalid(format!("invalid webhook URL `{url}`: expected http://host[:port]/path"))),
     }
 }
 
-/// Sends a JSON document.
+/// Posts a JSON document to a webhook.
 ///
 /// # Errors
-/// `Unavailable` where the server cannot be reached or does not answer with success within `patience`.
+/// `Unavailable` if the server is unreachable or does not respond with a success status within `timeout`.
 pub async fn post(uri: &Uri, document: Bytes, patience: Duration) -> Result<(), Error> {
-    let failed = |why: String| Error::new(ErrorCode::Unavailable, format!("{uri}: {why}"));
+    let failed = |why: String| Error::new(ErrorCode::Unavailable, format!("failed to post to webhook {uri}: {why}"));
     let request = Request::post(uri).header(header::CONTENT_TYPE, JSON).body(document);
     let request = request.map_err(|error| failed(error.to_string()))?;
     // Only the status matters, so the client does not wait for the response body.
     let response = Client::new(patience, BodyLimit::Truncate(0)).send(request).await;
     let status = response.map_err(|error| failed(error.to_string()))?.status();
-    if status.is_success() { Ok(()) } else { Err(failed(format!("it answered {status}"))) }
+    if status.is_success() { Ok(()) } else { Err(failed(format!("the server responded with {status}"))) }
 }
 
 #[cfg(test)]
