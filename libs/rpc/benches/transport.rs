@@ -1,7 +1,8 @@
-//! What a byte and a call cost on loopback: gRPC streams, HTTP/1.1 and our frames side by side, and calls of sessions.
+//! Measures the cost per byte and per call over loopback for gRPC streams, HTTP/1.1, the block transport and sessions.
 //!
-//! `cargo bench -p ozone-rpc` prints one table. CPU is the whole process': both ends, the kernel's share of the loopback
-//! included. Both ends compute CRC32C of what they send and receive, as the data path does. Compare within one run only.
+//! `cargo bench -p ozone-rpc` prints one table. The CPU time is that of the whole process, so it includes both ends and
+//! the kernel's loopback work. Both ends compute the CRC32C of the data that they send and receive, as the data path
+//! does. Compare numbers only within one run.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -70,12 +71,12 @@ fn call_line(what: &str, cost: &Cost) {
     );
 }
 
-/// Runs `count` of `call`, `IN_FLIGHT` at a time.
+/// Runs `call` `count` times, with up to `in_flight` calls at a time.
 async fn windowed<F: Future<Output = ()>>(count: usize, in_flight: usize, call: impl Fn() -> F) {
     futures::stream::iter(0..count).map(|_| call()).buffer_unordered(in_flight).for_each(|()| async {}).await;
 }
 
-// ---- our frames
+// ---- Block transport
 
 struct Node {
     chunk: Bytes,
@@ -257,7 +258,7 @@ async fn http1(chunk: &Bytes, small: &Bytes) {
     accepting.abort();
 }
 
-// ---- sessions
+// ---- Sessions
 
 struct Echo;
 

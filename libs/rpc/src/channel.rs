@@ -1,8 +1,8 @@
-//! The one place where gRPC channels and servers get their settings; TLS is added here when it comes.
+//! The settings of all gRPC channels and servers. TLS is not supported yet and would be configured here.
 //!
-//! Why these numbers: a frame size of 1 MiB on the receiving end and large windows are what takes gRPC's cost per byte
-//! close to that of plain TCP (docs/internals/decisions/0003-block-transport.md); keep-alive finds a peer that stopped without
-//! closing its sockets within 10 seconds.
+//! A receive frame size of 1 MiB and large flow-control windows bring gRPC's cost per byte close to that of plain TCP
+//! (see docs/internals/decisions/0003-block-transport.md). Keep-alive pings detect within 10 seconds a peer that has
+//! stopped without closing its sockets.
 
 use std::time::Duration;
 
@@ -10,31 +10,32 @@ use ozone_common::limits::SESSION_CALLS_MAX;
 use ozone_common::{Error, ErrorCode};
 use tonic::transport::{Channel, Endpoint, Server};
 
-/// HTTP/2 frame size both ends accept, bytes.
+/// The maximum HTTP/2 frame size that both ends accept, in bytes.
 const FRAME_SIZE: u32 = 1 << 20;
-/// Flow-control window of a stream, bytes.
+/// The flow-control window of a stream, in bytes.
 const STREAM_WINDOW: u32 = 8 << 20;
-/// Flow-control window of a connection, bytes.
+/// The flow-control window of a connection, in bytes.
 const CONNECTION_WINDOW: u32 = 16 << 20;
-/// The same two, and the frame size, of a server of many.
+/// The smaller windows and frame size of a [`high_fan_in_server`], in bytes.
 const STREAM_WINDOW_OF_MANY: u32 = 128 << 10;
 const CONNECTION_WINDOW_OF_MANY: u32 = 1 << 20;
 const FRAME_SIZE_OF_MANY: u32 = 16 << 10;
-/// A silent connection is asked for a sign of life this often,
+/// How often an idle connection is pinged.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// and given up where none comes within this.
+/// How long a ping may go unacknowledged before the connection is closed.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same two for a member of a group, by when the others have elected another leader.
+/// The keep-alive settings for a member of a Raft group. By the time they expire, the other members have elected a new
+/// leader.
 const MEMBER_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
 const MEMBER_ALIVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Describes a channel to `address` (`host:port`).
+/// Returns the configured endpoint for `address` (`host:port`), without connecting.
 ///
 /// # Errors
-/// `InvalidArgument` where `address` is none.
+/// `InvalidArgument` if `address` is malformed.
 pub fn endpoint(address: &str, connect_timeout: Duration) -> Result<Endpoint, Error> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
-        .map_err(|error| Error::invalid(format!("`{address}` is no address of the form host:port: {error}")))?;
+        .map_err(|error| Error::invalid(format!("invalid address `{address}` (expected host:port): {error}")))?;
     Ok(endpoint
         .connect_timeout(connect_timeout)
         .tcp_nodelay(true)
@@ -48,16 +49,16 @@ pub fn endpoint(address: &str, connect_timeout: Duration) -> Result<Endpoint, Er
 /// Connects to `address` (`host:port`).
 ///
 /// # Errors
-/// `InvalidArgument` where `address` is none, `Unavailable` where nothing answers there.
+/// `InvalidArgument` if `address` is malformed, or `Unavailable` if the connection fails.
 pub async fn connect(address: &str, connect_timeout: Duration) -> Result<Channel, Error> {
     open(address, endpoint(address, connect_timeout)?).await
 }
 
-/// The same for one of several members, any of which may take the others' work over: one that falls silent without closing its sockets is given up within 1.5
-/// seconds while a stream is open.
+/// Connects to one member of a group in which another member can take over. While a stream is open, a member that stops
+/// responding without closing its sockets is detected within 1.5 seconds.
 ///
 /// # Errors
-/// As [`connect`].
+/// See [`connect`].
 pub async fn connect_member(address: &str, connect_timeout: Duration) -> Result<Channel, Error> {
     let endpoint = endpoint(address, connect_timeout)?;
     let endpoint = endpoint.http2_keep_alive_interval(MEMBER_ALIVE_INTERVAL).keep_alive_timeout(MEMBER_ALIVE_TIMEOUT);
@@ -66,11 +67,12 @@ pub async fn connect_member(address: &str, connect_timeout: Duration) -> Result<
 
 async fn open(address: &str, endpoint: Endpoint) -> Result<Channel, Error> {
     let connected = endpoint.connect().await;
-    connected
-        .map_err(|error| Error::new(ErrorCode::Unavailable, format!("connect to {address}: {}", innermost(&error))))
+    connected.map_err(|error| {
+        Error::new(ErrorCode::Unavailable, format!("failed to connect to {address}: {}", innermost(&error)))
+    })
 }
 
-/// A gRPC server with our settings; [`crate::grpc::serve`] runs it.
+/// Returns a gRPC server builder with the standard settings. Run it with [`crate::grpc::serve`].
 pub fn server() -> Server {
     Server::builder()
         .tcp_nodelay(true)
@@ -82,8 +84,10 @@ pub fn server() -> Server {
         .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
 }
 
-/// The same for a server to which thousands keep streams open that say little at a time. What it has no time for stays with who says it: a thousand that all have megabytes to tell would
-/// otherwise fill its memory, and keep the threads that answer others busy with reading.
+/// Returns a gRPC server builder for thousands of long-lived streams that usually carry small messages.
+///
+/// Its small windows leave unread data with the senders. Otherwise, a thousand peers that each send megabytes would
+/// fill the server's memory and keep its threads too busy reading to serve other requests.
 pub fn server_of_many() -> Server {
     server()
         .initial_stream_window_size(STREAM_WINDOW_OF_MANY)
@@ -91,7 +95,7 @@ pub fn server_of_many() -> Server {
         .max_frame_size(FRAME_SIZE_OF_MANY)
 }
 
-/// What a chain of errors comes from: tonic's own say no more than "transport error".
+/// Returns the message of an error's root cause, because tonic's own errors say only "transport error".
 pub(crate) fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
     let mut error = error;
     while let Some(source) = error.source() {

@@ -1,5 +1,6 @@
-//! The block transport: framed calls between clients and datanodes (docs/internals/decisions/0003-block-transport.md), over TCP or, on one host, over a
-//! Unix socket and shared memory (docs/internals/decisions/0006-local-reads.md).
+//! The block transport, which carries framed calls between clients and datanodes. It uses TCP (see
+//! docs/internals/decisions/0003-block-transport.md), or a Unix socket and shared memory within one host (see
+//! docs/internals/decisions/0006-local-reads.md).
 //!
 //! ```text
 //!  callers ─frames─▶ outbox ─▶ connection task ─writev─▶ socket ─▶ connection task ─▶ DataHandler::handle
@@ -7,13 +8,14 @@
 //! ```
 //!
 //! Invariants:
-//! - One task serves a connection, both ways. Whoever has something to send puts frames into its outbox and wakes it;
-//!   everything queued goes out in one vectored write, payloads uncopied.
-//! - A payload is copied once by the kernel: large ones are read straight into a buffer of their own size, small ones
-//!   are slices of the read buffer. What a client on the same host reads in large pieces is not copied at all.
-//! - Everything is bounded: bytes in flight per connection at the client (credit), bytes being handled and bytes queued
-//!   at the server, connections of a server.
-//! - Requests of one connection reach the handler in the order in which they were sent; answers come in any order.
+//! - One task serves both directions of a connection. A sender puts frames into the connection's outbox and wakes the
+//!   task, which writes all queued frames in one vectored write without copying their payloads.
+//! - A payload is copied only by the kernel. A large payload is read directly into its own buffer, and a small one is a
+//!   slice of the read buffer. Large reads by a client on the same host are not copied at all.
+//! - All resources are limited: the bytes in flight per connection on the client (its credit), the bytes being handled
+//!   and the bytes queued on the server, and the server's connections.
+//! - The requests of one connection reach the handler in the order in which they were sent. Responses may arrive in any
+//!   order.
 
 pub mod client;
 mod connection;

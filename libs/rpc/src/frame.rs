@@ -1,104 +1,107 @@
-//! Frames of the block transport: a fixed prefix, a protobuf header, raw payload (docs/internals/formats/data-frame.md).
+//! The frames of the block transport. A frame consists of a fixed prefix, a protobuf header and a raw payload. The
+//! format is described in docs/internals/formats/data-frame.md.
 //!
-//! The prefix's checksum covers prefix and header; the payload is covered by the window checksums that the header
-//! carries. Lengths are bounded before anything is allocated, so junk costs nothing but its connection.
+//! The checksum in the prefix covers the prefix and the header. The payload is covered by the window checksums in the
+//! header. Lengths are validated before anything is allocated, so invalid input only closes its connection.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use ozone_common::limits::{FRAME_HEADER_MAX, FRAME_PAYLOAD_MAX};
 use ozone_common::{Error, ErrorCode};
 use prost::Message;
 
-/// First bytes of every frame.
+/// The first bytes of every frame.
 pub const MAGIC: [u8; 4] = *b"O3DF";
-/// Version of the layout.
+/// The version of the frame format.
 pub const VERSION: u8 = 1;
-/// Bytes before the header.
+/// The length of the fixed prefix that precedes the header, in bytes.
 pub const PREFIX_LENGTH: usize = 28;
 const CRC_AT: usize = 24;
 
-/// What a frame carries in its header.
+/// The type of message in a frame's header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Kind {
-    /// `Hello`: first frame of each direction.
+    /// A `Hello` message, which is the first frame in each direction.
     Hello = 1,
-    /// `Request`.
+    /// A `Request` message.
     Request = 2,
-    /// `Response`.
+    /// A `Response` message.
     Response = 3,
 }
 
-/// The last frame of a call in its direction.
+/// Marks the last frame of a call in its direction.
 const FLAG_LAST: u16 = 1;
-/// The payload is not payload, but says which slots of shared memory are lent for the answer (requests) or hold the payload (responses).
+/// Marks a payload that refers to shared memory. In a request, it lists the slots lent for the response. In a response,
+/// it names the slot that contains the data.
 const FLAG_SHARED: u16 = 2;
 
-/// The fixed part of a frame, checked for bounds.
+/// The fixed part of a frame, with validated lengths.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Prefix {
-    /// What the header is.
+    /// The type of message in the header.
     pub kind: Kind,
     /// Whether this is the last frame of its call in this direction.
     pub last: bool,
-    /// Whether the payload names slots of the connection's shared memory.
+    /// Whether the payload refers to slots of the connection's shared memory.
     pub shared: bool,
-    /// Bytes of the header.
+    /// The length of the header in bytes.
     pub header_length: usize,
-    /// Bytes of the payload.
+    /// The length of the payload in bytes.
     pub payload_length: usize,
-    /// Number of the call on its connection; 0 in greetings.
+    /// The ID of the call on its connection, or 0 in a handshake.
     pub call: u64,
 }
 
-/// Why bytes are no frame; the connection ends with it.
+/// The reason why received bytes are not a valid frame. Any such error closes the connection.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FrameError {
-    /// Not our protocol.
-    #[error("the peer does not speak the block transport (a frame begins with {0:02x?})")]
+    /// The peer uses a different protocol.
+    #[error("invalid frame magic {0:02x?}: the peer is not using the block transport protocol")]
     Magic([u8; 4]),
-    /// A later or earlier layout.
-    #[error("frame layout version {0} is not known; this build speaks {VERSION}")]
+    /// The frame has an unsupported format version.
+    #[error("unsupported frame version {0}; this build supports version {VERSION}")]
     Version(u8),
-    /// An unknown kind or flag.
-    #[error("frame kind {kind} with flags {flags:#06x} is not known")]
+    /// The frame has an unknown kind or flag.
+    #[error("unknown frame kind {kind} or flags {flags:#06x}")]
     Kind {
-        /// As received.
+        /// The received kind.
         kind: u8,
-        /// As received.
+        /// The received flags.
         flags: u16,
     },
-    /// Beyond a limit.
+    /// The header or the payload exceeds its maximum length.
     #[error(
-        "a frame with a header of {header} and a payload of {payload} bytes is beyond the limits {FRAME_HEADER_MAX} and {FRAME_PAYLOAD_MAX}"
+        "frame too large: the header has {header} bytes (maximum {FRAME_HEADER_MAX}) and the payload has {payload} \
+         bytes (maximum {FRAME_PAYLOAD_MAX})"
     )]
     TooLarge {
-        /// Bytes.
+        /// The length of the header in bytes.
         header: u64,
-        /// Bytes.
+        /// The length of the payload in bytes.
         payload: u64,
     },
-    /// Damaged on the way.
-    #[error("a frame's checksum is {found:#010x}, its bytes have {computed:#010x}")]
+    /// The frame was corrupted in transit.
+    #[error("checksum mismatch in a frame: received {found:#010x}, computed {computed:#010x}")]
     Checksum {
-        /// As received.
+        /// The checksum in the frame.
         found: u32,
-        /// As it should be.
+        /// The checksum of the received bytes.
         computed: u32,
     },
 }
 
 impl From<FrameError> for Error {
     fn from(error: FrameError) -> Self {
-        // The peer may have carried out what the damaged frame answered.
+        // The outcome is unknown, because the peer may have executed the request to which the corrupt frame responded.
         Error::new(ErrorCode::Unavailable, error.to_string())
     }
 }
 
 impl Prefix {
-    /// Reads a prefix.
+    /// Decodes and validates a prefix.
     ///
     /// # Errors
-    /// All of [`FrameError`] but `Checksum`, which needs the header: [`Prefix::check`].
+    /// Any [`FrameError`] except `Checksum`, which needs the header. See [`Prefix::verify_checksum`].
     pub fn decode(bytes: &[u8; PREFIX_LENGTH]) -> Result<Self, FrameError> {
         let [m0, m1, m2, m3, version, kind, f0, f1, h0, h1, h2, h3, p0, p1, p2, p3, c0, c1, c2, c3, c4, c5, c6, c7, ..] =
             *bytes;
@@ -134,10 +137,10 @@ impl Prefix {
         })
     }
 
-    /// Checks the checksum of a prefix, as received, and its header.
+    /// Verifies the checksum of an encoded prefix and its header.
     ///
     /// # Errors
-    /// `Checksum`.
+    /// `Checksum` if the checksum does not match.
     pub fn check(bytes: &[u8; PREFIX_LENGTH], header: &[u8]) -> Result<(), FrameError> {
         let [.., a, b, c, d] = *bytes;
         let found = u32::from_be_bytes([a, b, c, d]);
@@ -154,7 +157,8 @@ fn checksum(prefix: &[u8], header: &[u8]) -> u32 {
     digest.finalize() as u32
 }
 
-/// Writes the right checksum into the frame at the start of `bytes`, where there is one with its header; gives the frame's length.
+/// Writes the correct checksum into the frame at the start of `bytes`, if its prefix and header are present. Returns
+/// the frame's length if the whole frame is present.
 #[cfg(test)]
 pub(crate) fn repair(bytes: &mut [u8]) -> Option<usize> {
     let prefix = Prefix::decode(bytes.first_chunk()?).ok()?;
@@ -164,10 +168,11 @@ pub(crate) fn repair(bytes: &mut [u8]) -> Option<usize> {
     (length <= bytes.len()).then_some(length)
 }
 
-/// Encodes prefix and header of a frame whose payload has `payload_length` bytes; the payload follows as it is.
+/// Encodes the prefix and header of a frame whose payload has `payload_length` bytes. The caller sends the payload
+/// unchanged after them.
 ///
 /// # Errors
-/// `TooLarge`.
+/// `TooLarge` if the header or the payload exceeds its maximum length.
 pub fn encode_head(
     kind: Kind,
     last: bool,
@@ -178,10 +183,10 @@ pub fn encode_head(
     encode(kind, if last { FLAG_LAST } else { 0 }, call, header, payload_length)
 }
 
-/// [`encode_head`] of a frame whose payload names slots of shared memory.
+/// Like [`encode_head`], for a frame whose payload refers to slots of shared memory.
 ///
 /// # Errors
-/// `TooLarge`.
+/// `TooLarge` if the header or the payload exceeds its maximum length.
 pub(crate) fn encode_shared_head(
     kind: Kind,
     last: bool,
@@ -219,20 +224,20 @@ fn encode(
     Ok(bytes.freeze())
 }
 
-/// A whole frame as received. Its payload is not verified yet.
+/// A complete received frame. Its payload has not been verified yet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Frame {
-    /// What the header is.
+    /// The type of message in the header.
     pub kind: Kind,
     /// Whether this is the last frame of its call in this direction.
     pub last: bool,
-    /// Whether the payload names slots of the connection's shared memory.
+    /// Whether the payload refers to slots of the connection's shared memory.
     pub shared: bool,
-    /// Number of the call on its connection.
+    /// The ID of the call on its connection.
     pub call: u64,
-    /// An encoded message.
+    /// The encoded protobuf message.
     pub header: Bytes,
-    /// Raw bytes.
+    /// The raw payload.
     pub payload: Bytes,
 }
 
@@ -256,7 +261,7 @@ mod tests {
         Ok((prefix, header))
     }
 
-    /// The example of docs/internals/formats/data-frame.md; a change of it is a change of the wire format.
+    /// Checks the example in docs/internals/formats/data-frame.md. Changing the example means changing the wire format.
     #[test]
     fn golden_frame_is_the_documented_one() {
         let bytes = encode_head(Kind::Request, true, 7, &sample(), 5).unwrap();
@@ -292,7 +297,8 @@ mod tests {
         for bit in 0..good.len() * 8 {
             let mut bytes = good.to_vec();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            // A longer header than there is cannot be decoded here; a reader would wait for it and then find the checksum wrong.
+            // A flipped bit may increase the header length. Pad the input, as a reader would wait for more bytes and
+            // then detect the wrong checksum.
             bytes.resize(good.len() + FRAME_HEADER_MAX, 0);
             assert!(decode(&bytes).is_err(), "bit {bit}");
         }

@@ -1,4 +1,4 @@
-//! Arbitrary bytes where frames and greetings are expected.
+//! Fuzz tests of the frame and handshake parsers.
 
 use std::task::{Context, Poll, Waker};
 
@@ -14,7 +14,7 @@ use crate::data::io::{Io, decode_hello};
 use crate::frame::{Kind, PREFIX_LENGTH, repair};
 use crate::session::hello::Doorkeeper;
 
-/// The bytes of a connection; there is nobody to answer.
+/// A fake socket that yields the given bytes and discards all writes.
 struct Input<'a>(&'a [u8]);
 
 impl tokio::io::AsyncRead for Input<'_> {
@@ -43,13 +43,13 @@ impl tokio::io::AsyncWrite for Input<'_> {
     }
 }
 
-/// Reads frames until the connection breaks; tells which kinds came and how it broke.
+/// Reads frames until the connection fails. Returns the kinds of the frames and the start of the error message.
 fn read(bytes: &[u8]) -> (Vec<u8>, String) {
     let mut io = Io::new(Input(bytes));
     let mut kinds = Vec::new();
     loop {
         match io.poll_frame(&mut Context::from_waker(Waker::noop())) {
-            Poll::Pending => unreachable!("the input never waits"),
+            Poll::Pending => unreachable!("the fake socket is always ready"),
             Poll::Ready(Err(error)) => return (kinds, error.to_string().chars().take(12).collect()),
             Poll::Ready(Ok(frame)) => {
                 assert!(frame.header.len() <= FRAME_HEADER_MAX && frame.payload.len() <= FRAME_PAYLOAD_MAX);
@@ -68,7 +68,7 @@ fn read(bytes: &[u8]) -> (Vec<u8>, String) {
 fn whatever_a_peer_sends_is_frames_or_ends_its_connection() {
     let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/frames");
     ozone_fuzz::fuzz(corpus, &[b"O3DF", &[0, 0, 0, 0]], |bytes| {
-        // A checksum keeps nearly all mutations out: they are let in too.
+        // The checksum rejects nearly all mutations, so also test the input with corrected checksums.
         let mut repaired = bytes.to_vec();
         let mut at = 0;
         while let Some(length) = repair(&mut repaired[at..]) {
@@ -89,7 +89,7 @@ fn a_greeting_that_is_not_whole_and_proven_is_refused() {
         let hello = Hello::decode(bytes).ok()?;
         match door.check(&hello, true, now) {
             Ok(greeting) => {
-                assert!(!greeting.proven, "nobody guesses a proof");
+                assert!(!greeting.proven, "arbitrary bytes must not contain a valid MAC");
                 Some(String::new())
             }
             Err(error) => Some(error.to_string().chars().take(16).collect()),

@@ -30,23 +30,24 @@ pub use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
-/// Bytes before each gRPC message: a flag and the big-endian length.
+/// The length of the prefix of each gRPC message, which consists of a flag and the big-endian length.
 const PREFIX: usize = 5;
 
 /// The limits of a server.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Open connections; further ones are closed at once.
+    /// The maximum number of open connections. Further connections are closed immediately.
     pub connections_max: usize,
-    /// Concurrent requests on one connection. A session, a heartbeat stream and a Raft stream are one request each.
+    /// The maximum number of concurrent requests on one connection. A session, a heartbeat stream and a Raft stream are
+    /// one request each.
     pub streams_max: u32,
-    /// Bytes of a request's first message.
+    /// The maximum size of a request's first message, in bytes.
     pub first_message_max: usize,
-    /// Bytes of all first messages that have not arrived completely.
+    /// The maximum total size of all partially received first messages, in bytes.
     pub first_messages_memory: usize,
-    /// Time within which a request's first message must arrive.
+    /// The time within which a request's first message must arrive.
     pub first_message_timeout: Duration,
-    /// Interval at which connections without a request are closed.
+    /// The interval at which connections without a request are closed.
     pub idle_timeout: Duration,
 }
 
@@ -87,7 +88,7 @@ pub async fn serve(
         .max_concurrent_streams(limits.streams_max)
         .serve_with_incoming_shutdown(service, Box::pin(incoming), shutdown.cancelled_owned())
         .await
-        .map_err(|error| Error::internal(format!("gRPC server: {}", crate::channel::innermost(&error))))
+        .map_err(|error| Error::internal(format!("the gRPC server failed: {}", crate::channel::innermost(&error))))
 }
 
 /// Returns the next connection that is within the limit.
@@ -185,7 +186,7 @@ impl AsyncRead for Connection {
         loop {
             ready!(this.timer.as_mut().poll(cx));
             if this.requests.was_idle_since_last_check() {
-                return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the connection carries no request")));
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "idle timeout: no open request")));
             }
             this.timer.as_mut().reset(Instant::now() + this.idle_timeout);
         }
@@ -218,7 +219,7 @@ impl AsyncWrite for Connection {
     }
 }
 
-/// The services behind the limits.
+/// A service that applies the limits before it passes requests to the routes.
 #[derive(Clone)]
 struct Guarded {
     routes: Routes,
@@ -277,7 +278,7 @@ impl FirstMessage {
         let length = u32::from_be_bytes([a, b, c, d]);
         if length as usize > self.length_max {
             refused("first_message_size");
-            let text = format!("the request's first message has {length} bytes; the limit is {}", self.length_max);
+            let text = format!("the first message of {length} bytes exceeds the maximum of {} bytes", self.length_max);
             return Err(Status::out_of_range(text));
         }
         let is_complete = self.received >= PREFIX + length as usize;
@@ -314,7 +315,7 @@ impl http_body::Body for RequestBody {
             Poll::Pending => {
                 ready!(first.deadline.as_mut().poll(cx));
                 refused("first_message_timeout");
-                let status = Status::deadline_exceeded("the request's first message did not arrive in time");
+                let status = Status::deadline_exceeded("timeout while waiting for the request's first message");
                 return Poll::Ready(Some(Err(status)));
             }
         }

@@ -1,15 +1,15 @@
-//! RPC plumbing: call sessions over gRPC, the framed block transport, peer authentication, deadlines.
+//! The RPC layer: call sessions over gRPC, the framed block transport and peer authentication.
 //!
-//! - [`session`]: numbered calls to the OM and the SCM, many on one gRPC stream, batched both ways.
-//! - [`data`], [`frame`]: block data to and from datanodes, framed over TCP.
-//! - [`channel`], [`listener`]: where connections are made and ports bound, and nowhere else.
+//! - [`session`]: numbered calls to the OM and the SCM, multiplexed on one gRPC stream and batched in both directions.
+//! - [`data`], [`frame`]: the framed TCP protocol that carries block data to and from datanodes.
+//! - [`channel`], [`listener`]: the only modules that open gRPC channels and bind the roles' ports.
 //! - [`grpc`]: the gRPC server of the OM and the SCM, with its limits on connections and first messages.
 //! - [`pacing`]: keeps the buffers of a slow client's connection small.
-//! - [`socket`]: what TCP connections for payload are set to.
-//! - [`stall`]: an end to clients that take nothing of what is sent to them.
+//! - [`socket`]: the socket options of TCP connections that carry data.
+//! - [`stall`]: disconnects clients that have stopped reading.
 //! - [`startup`]: the startup and shutdown steps that the roles share.
-//! - [`status`]: our errors as gRPC statuses.
-//! - [`status_http`]: metrics and health over HTTP.
+//! - [`status`]: converts errors to and from gRPC statuses.
+//! - [`status_http`]: the HTTP endpoints for metrics and health checks.
 
 pub mod channel;
 pub mod data;
@@ -26,5 +26,5 @@ pub mod startup;
 pub mod status;
 pub mod status_http;
 
-/// Version of the software, told in greetings for logs.
+/// The software version, which peers exchange in handshakes and write to their logs.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -1,5 +1,5 @@
-//! The one place where roles bind their ports and accept connections: which addresses are allowed, how many connections, and errors
-//! a person can act on.
+//! Binds the roles' ports and accepts connections. This module decides which addresses are allowed, limits the number
+//! of connections, and turns bind failures into actionable errors.
 
 use std::future::Future;
 use std::io;
@@ -15,13 +15,13 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::transport::server::{Router, TcpIncoming};
 
-/// Connections waiting to be accepted.
+/// The maximum number of connections that wait to be accepted.
 const BACKLOG: u32 = 4096;
 
-/// Refuses addresses that others can reach while security is off.
+/// Rejects any address other than loopback while security is disabled.
 ///
 /// # Errors
-/// `PermissionDenied` with a line that says what to change.
+/// `PermissionDenied`, with a message that says which setting to change.
 pub fn check_bind(address: SocketAddr, security_enabled: bool) -> Result<(), Error> {
     if security_enabled || address.ip().is_loopback() {
         return Ok(());
@@ -35,17 +35,17 @@ pub fn check_bind(address: SocketAddr, security_enabled: bool) -> Result<(), Err
     ))
 }
 
-/// Listens on `address` (`host:port`; port 0 = any free one) after [`check_bind`].
+/// Checks `address` (`host:port`) with [`check_bind`] and listens on it. Port 0 selects any free port.
 ///
 /// # Errors
-/// One line each: a name that does not resolve, an address that is not allowed, a port in use.
+/// Fails with a one-line message if the name does not resolve, the address is not allowed or the port is in use.
 pub async fn bind(address: &str, security_enabled: bool) -> Result<TcpListener, Error> {
     let resolved: Vec<SocketAddr> = tokio::net::lookup_host(address)
         .await
-        .map_err(|error| Error::invalid(format!("listen address `{address}` (host:port is needed): {error}")))?
+        .map_err(|error| Error::invalid(format!("invalid listen address `{address}` (expected host:port): {error}")))?
         .collect();
     let Some(first) = resolved.first().copied() else {
-        return Err(Error::invalid(format!("listen address `{address}` names no address")));
+        return Err(Error::invalid(format!("listen address `{address}` does not resolve to any IP address")));
     };
     for address in &resolved {
         check_bind(*address, security_enabled)?;
@@ -56,7 +56,7 @@ pub async fn bind(address: &str, security_enabled: bool) -> Result<TcpListener, 
                 "the port is in use; stop the process that holds it or choose another port (0 = any free one)"
                     .to_owned()
             }
-            io::ErrorKind::PermissionDenied => format!("not permitted ({error}); ports below 1024 need privileges"),
+            io::ErrorKind::PermissionDenied => format!("permission denied ({error}); ports below 1024 need privileges"),
             io::ErrorKind::AddrNotAvailable => "this machine has no such address".to_owned(),
             _ => error.to_string(),
         };
@@ -66,24 +66,27 @@ pub async fn bind(address: &str, security_enabled: bool) -> Result<TcpListener, 
 
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    // Connections of a former run in TIME_WAIT must not keep a restarted role from its port.
+    // Connections of an earlier run that are in TIME_WAIT must not prevent a restarted role from binding its port.
     socket.set_reuseaddr(true)?;
-    // Accepted connections inherit this.
+    // Accepted connections inherit the keep-alive settings.
     crate::socket::keep_alive(&socket)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
 }
 
-/// The address a listener got.
+/// Returns the address to which a listener is bound.
 ///
 /// # Errors
-/// `Internal` where the system does not say.
+/// `Internal` if the system call fails.
 pub fn local_address(listener: &TcpListener) -> Result<SocketAddr, Error> {
-    listener.local_addr().map_err(|error| Error::internal(format!("address of a listening socket: {error}")))
+    listener.local_addr().map_err(|error| Error::internal(format!("failed to get the listener's address: {error}")))
 }
 
-/// Gives each connection to `serve`, in a task of its own, until `shutdown`; then stops listening and waits for those that are there.
-/// At most `connections_max` are served at a time: further ones wait in the listener's backlog. `name` is for logs.
+/// Runs `serve` for each connection in its own task until `shutdown` is cancelled, then stops listening and waits for
+/// the open connections.
+///
+/// At most `connections_max` connections are served at a time. Further connections wait in the listener's backlog.
+/// `name` identifies the server in logs.
 pub async fn accept<F>(
     listener: TcpListener,
     connections_max: usize,
@@ -99,7 +102,7 @@ pub async fn accept<F>(
     loop {
         let place = tokio::select! {
             () = shutdown.cancelled() => break,
-            place = places.clone().acquire_owned() => place.expect("nobody closes this semaphore"),
+            place = places.clone().acquire_owned() => place.expect("the semaphore is never closed"),
         };
         let stream = tokio::select! {
             () = shutdown.cancelled() => break,
@@ -107,9 +110,9 @@ pub async fn accept<F>(
                 Ok((stream, _)) => stream,
                 Err(error) => {
                     if let Some(held_back) = warnings.pass() {
-                        tracing::warn!(%error, held_back, server = name, "cannot accept a connection");
+                        tracing::warn!(%error, held_back, server = name, "failed to accept a connection");
                     }
-                    // Out of descriptors, most likely: the next accept would fail at once too.
+                    // The process is probably out of file descriptors, so an immediate retry would fail too.
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     continue;
                 }
@@ -126,20 +129,20 @@ pub async fn accept<F>(
     connections.wait().await;
 }
 
-/// Serves gRPC on `listener` until `shutdown`, then until the calls in progress have ended. Connections are not limited;
-/// roles use [`crate::grpc::serve`].
+/// Serves gRPC on `listener` until `shutdown` is cancelled, then waits for the calls in progress. This function does
+/// not limit connections, so roles use [`crate::grpc::serve`] instead.
 ///
-/// Sessions end by their own copy of the token (`session::SessionConfig::shutdown`); other streaming services must watch
-/// `shutdown` too, or this waits for their clients.
+/// Sessions end through their own token, `session::SessionConfig::shutdown`. Other streaming services must watch
+/// `shutdown` too, or this function waits for their clients to disconnect.
 ///
 /// # Errors
-/// `Internal` where the server fails as a whole.
+/// `Internal` if the server fails as a whole.
 pub async fn serve(listener: TcpListener, router: Router, shutdown: CancellationToken) -> Result<(), Error> {
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
     router
         .serve_with_incoming_shutdown(incoming, shutdown.cancelled_owned())
         .await
-        .map_err(|error| Error::internal(format!("gRPC server: {}", crate::channel::innermost(&error))))
+        .map_err(|error| Error::internal(format!("the gRPC server failed: {}", crate::channel::innermost(&error))))
 }
 
 #[cfg(test)]

@@ -22,9 +22,11 @@ use tokio::time::{Sleep, sleep};
 
 /// A client that neither sends nor accepts bytes for this long has stalled.
 pub const STALL: Duration = Duration::from_millis(250);
-/// Largest write that is copied. Transfers write less at a time; larger responses are charged to a memory budget.
+/// The maximum size of a write that is copied, in bytes. Transfers write less at a time, and larger responses are
+/// charged to a memory budget.
 const COPIED_MAX: usize = 576 << 10;
-/// Bytes of one read while buffers are small. Below 64 KiB, because hyper doubles its buffer when a read fills it.
+/// The size of one read while buffers are small. It is below 64 KiB because hyper doubles its buffer when a read fills
+/// it.
 const READ_SMALL: u64 = 60 << 10;
 
 tokio::task_local! {
@@ -45,7 +47,7 @@ impl Pacing {
         Arc::default()
     }
 
-    /// Runs a connection, so that [`Pacing::current`] finds this state from within.
+    /// Runs a connection's future so that [`Pacing::current`] returns this state inside it.
     pub fn scope<F: Future>(self: Arc<Self>, connection: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(self, connection)
     }
@@ -80,7 +82,7 @@ impl Pacing {
     }
 }
 
-/// A stream that follows a [`Pacing`]. Written bytes may stay here until the next write or flush.
+/// A stream that is controlled by a [`Pacing`]. It may buffer written bytes until the next write or flush.
 pub struct Paced<S> {
     stream: S,
     pacing: Arc<Pacing>,
@@ -135,7 +137,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Paced<S> {
         }
         ready!(self.stall.get_or_insert_with(|| Box::pin(sleep(STALL))).as_mut().poll(cx));
         self.stall = None;
-        // This copy of payload frees the much larger buffers that the slices lie in.
+        // Copying the payload frees the much larger buffers into which the slices point.
         self.copied = slices.iter().map(|slice| &slice[..]).collect::<Vec<_>>().concat().into();
         // The transfer must be polled once more to notice the stall.
         cx.waker().wake_by_ref();

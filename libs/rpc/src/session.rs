@@ -1,4 +1,4 @@
-//! Sessions: many numbered calls in flight on one gRPC stream, batched both ways.
+//! RPC sessions, which multiplex many numbered calls on one gRPC stream and batch them in both directions.
 //!
 //! ```text
 //!   callers ──call()──▶ queue ──CallBatch──▶ stream ──▶ CallHandler::call (concurrent, polled by the stream's task)
@@ -6,12 +6,15 @@
 //! ```
 //!
 //! Invariants:
-//! - `(client id, sequence)` names one call for ever. After a broken connection the client sends unanswered calls again
-//!   under the same name until their deadline, so the server executes each at most once (consensus keeps the answers).
-//! - `lowest_unanswered` only grows; the server may forget answers below it, since nobody waits for them any more.
-//! - No call is taken before both ends have proven themselves ([`hello`]); a command line proves nothing, and is served
-//!   on loopback in insecure mode only.
-//! - Everything is bounded: calls in flight and their bytes on both ends, the span of unanswered sequences, batch sizes.
+//! - `(client ID, sequence)` identifies a call uniquely. After a connection failure, the client resends outstanding
+//!   calls with the same identity until their deadline. The server executes each call at most once, because the
+//!   consensus layer stores the replies.
+//! - `lowest_unanswered` never decreases. The server may discard the replies below it, because no caller waits for them
+//!   any more.
+//! - No call is accepted until both ends have authenticated (see [`hello`]). A client without credentials, such as the
+//!   CLI, is served only over loopback and only in insecure mode.
+//! - All resources are limited: the calls in flight and their bytes on both ends, the span of outstanding sequence
+//!   numbers, and the size of a batch.
 
 pub mod client;
 mod client_state;
@@ -22,10 +25,10 @@ pub use client::{CallOptions, SessionClient, SessionOptions};
 pub use hello::Identity;
 pub use server::{CallHandler, IncomingCall, Peer, SessionConfig, service};
 
-/// A batch is sent once it holds this many bytes of requests or responses, even where more wait.
+/// The size of its requests or responses, in bytes, at which a batch is sent even if more are queued.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Most bytes of one request or response: a batch of one fits a message.
+/// The maximum size of one request or response in bytes, chosen so that a batch always fits in one gRPC message.
 pub const CALL_BYTES_MAX: usize = ozone_common::limits::RPC_MESSAGE_MAX - BATCH_BYTES - 4096;
 
 const _: () = assert!(CALL_BYTES_MAX > ozone_common::limits::INLINE_LENGTH_MAX * 2);

@@ -1,4 +1,4 @@
-//! What every TCP connection that may carry payload is set to, whichever end made it.
+//! Socket options for every TCP connection that may carry data, on both the client and the server side.
 
 use std::io;
 use std::net::IpAddr;
@@ -8,27 +8,28 @@ use std::time::Duration;
 use rustix::net::sockopt;
 use tokio::net::TcpStream;
 
-/// The congestion control that every Linux has, and allows to every user.
+/// A congestion control algorithm without pacing, which every Linux kernel has and allows every user to select.
 const UNPACED: &str = "reno";
 
-/// TCP keep-alive: the silence before the first probe, the time between probes, and the probes that may go unanswered.
+/// TCP keep-alive: the idle time before the first probe, the interval between probes, and the maximum number of
+/// unacknowledged probes.
 const KEEP_ALIVE_IDLE: Duration = Duration::from_secs(60);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_PROBES: u32 = 6;
 
-/// Has what is written go out at once; within one host, without pacing too.
+/// Disables Nagle's algorithm and, for a connection within one host, also pacing.
 ///
-/// There is no network between processes of one host, and a congestion control that paces, as BBR does, spends a timer on each segment: a seventh of the CPU of a large read.
-/// Between hosts it stays the one that the admin chose.
+/// Pacing has no benefit without a network, and an algorithm that paces, such as BBR, sets a timer for each segment.
+/// That costs one seventh of the CPU time of a large read. Connections between hosts keep the system's algorithm.
 ///
 /// # Errors
-/// Where the connection is broken already.
+/// Fails if the connection is already broken.
 pub fn tune(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     if is_one_host(stream.local_addr()?.ip(), stream.peer_addr()?.ip())
         && let Err(error) = rustix::net::sockopt::set_tcp_congestion(stream, UNPACED)
     {
-        tracing::debug!(%error, "a connection within this host keeps its congestion control");
+        tracing::debug!(%error, "failed to disable TCP pacing for a same-host connection");
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Ends connections whose client has stopped reading.
+//! Closes connections whose client has stopped reading.
 
 use std::future::Future;
 use std::io;
@@ -15,11 +15,12 @@ use tokio::time::{Instant, Sleep, sleep};
 use crate::pacing::Pacing;
 use crate::socket::{limit_unsent_bytes, unacknowledged_bytes};
 
-/// Unsent bytes that the kernel queues while [`Pacing`] asks for small buffers. By default it queues megabytes, and a
-/// few thousand slow downloads would use up the TCP memory of the whole host.
+/// The maximum number of unsent bytes that the kernel queues while [`Pacing`] requests small buffers. By default the
+/// kernel queues megabytes, so a few thousand slow downloads would exhaust the TCP memory of the whole host.
 const UNSENT_SMALL: u32 = 128 << 10;
 
-/// A writer that fails once the client has made no progress for `patience`. A timer exists only while a write waits.
+/// A writer that fails once the client has made no progress for `timeout`. The timer exists only while a write is
+/// blocked.
 pub struct StallLimit<W> {
     writer: W,
     patience: Duration,
@@ -36,7 +37,7 @@ struct Socket<W> {
 
 struct Waiting {
     timer: Pin<Box<Sleep>>,
-    /// Length of the kernel's send queue when the timer last fired.
+    /// The length of the kernel's send queue when the timer last fired.
     queued: Option<usize>,
 }
 
@@ -78,7 +79,7 @@ impl<W> StallLimit<W> {
             let queued = self.socket.as_ref().map(|socket| unacknowledged_bytes((socket.of)(&self.writer)));
             let queued = queued.transpose()?;
             if queued == waiting.queued {
-                let text = format!("the client has read nothing for {:?}", self.patience);
+                let text = format!("write timeout: the client has read nothing for {:?}", self.patience);
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, text)));
             }
             waiting.queued = queued;
@@ -144,6 +145,6 @@ mod tests {
         let mut writer = StallLimit::of_socket(write, PATIENCE, Pacing::new());
         let error = writer.write_all(&vec![0; 64 << 20]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-        assert!(reading.is_finished(), "cut off while the client was reading");
+        assert!(reading.is_finished(), "disconnected while the client was reading");
     }
 }

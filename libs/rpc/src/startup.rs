@@ -63,7 +63,7 @@ pub fn spawn_grpc_server(
 pub fn track_status_server(role: &'static str, tasks: &TaskTracker, server: JoinHandle<()>) {
     tasks.spawn(async move {
         if let Err(error) = server.await {
-            tracing::error!(%error, "the {role}'s HTTP status server failed; metrics and health checks are unavailable");
+            tracing::error!(%error, "the {role}'s HTTP status server failed; metrics and health checks are down");
         }
     });
 }

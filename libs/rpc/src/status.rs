@@ -1,4 +1,5 @@
-//! Our errors as gRPC statuses and back. The whole error travels in the status' details; the code is for foreign clients.
+//! Converts errors to and from gRPC statuses. The complete error is encoded in the status details, and the gRPC code is
+//! set for third-party clients.
 
 use bytes::Bytes;
 use ozone_common::{Error, ErrorCode};
@@ -6,14 +7,15 @@ use ozone_proto::common::v1;
 use prost::Message;
 use tonic::{Code, Status};
 
-/// Puts an error into a status.
+/// Converts an error to a gRPC status.
 pub fn to_status(error: Error) -> Status {
     let code = grpc_code(error.code);
     let message = error.message.clone();
     Status::with_details(code, message, Bytes::from(v1::Error::from(error).encode_to_vec()))
 }
 
-/// The error of a status; one that is not ours (made by the transport) becomes `Unavailable`.
+/// Converts a gRPC status to an error. A status without encoded details, such as a transport failure, is mapped by its
+/// code and usually becomes `Unavailable`.
 pub fn from_status(status: &Status) -> Error {
     if !status.details().is_empty()
         && let Ok(error) = v1::Error::decode(status.details())
@@ -21,7 +23,7 @@ pub fn from_status(status: &Status) -> Error {
         return error.into();
     }
     match status.code() {
-        Code::Unimplemented => Error::new(ErrorCode::NotSupported, "the peer does not serve this"),
+        Code::Unimplemented => Error::new(ErrorCode::NotSupported, "the server does not implement this RPC"),
         Code::ResourceExhausted | Code::OutOfRange => Error::new(ErrorCode::TooLarge, status.message()),
         _ => {
             let cause = std::error::Error::source(status).map(crate::channel::innermost);
@@ -119,7 +121,7 @@ mod tests {
 
     #[test]
     fn errors_cross_whole_and_foreign_statuses_are_unavailable() {
-        let mut error = Error::new(ErrorCode::NotLeader, "member 2 does not lead");
+        let mut error = Error::new(ErrorCode::NotLeader, "member 2 is not the leader");
         error.leader = Some("127.0.0.1:9862".to_owned());
         assert_eq!(from_status(&to_status(error.clone())), error);
         assert_eq!(from_status(&Status::unavailable("gone")).code, ErrorCode::Unavailable);

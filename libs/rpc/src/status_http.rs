@@ -1,9 +1,10 @@
-//! What a role tells over HTTP: `/metrics`, `/health/live`, `/health/ready`.
+//! A role's HTTP status endpoints: `/metrics`, `/health/live` and `/health/ready`.
 //!
-//! Live means that the process answers at all. Ready means that it can serve: 200 with `ready`, or 503 with one reason a
-//! line. Lines that begin with `warning:` may follow; they do not affect the status.
-//! The server takes few connections, reads no bodies and gives slow callers little time, so that whoever reaches
-//! it cannot harm the role.
+//! A process is live if it responds at all, and ready if it can serve requests. The readiness endpoint returns 200 with
+//! `ready`, or 503 with one reason per line. Lines that begin with `warning:` may follow and do not affect the status.
+//!
+//! The server accepts few connections, reads no request bodies and has short timeouts, so that its clients cannot harm
+//! the role.
 //!
 //! An axum router handles the requests. Connections are served with hyper directly, because `axum::serve` has no
 //! settings for the connection limit, the timeouts or the buffer size.
@@ -26,17 +27,19 @@ use tokio_util::sync::CancellationToken;
 
 use crate::listener;
 
-// LIMIT: connections served at once, time for a request's head, time for a whole connection.
+// LIMIT: the maximum number of concurrent connections, and the timeouts for a request's headers and a whole connection.
 const CONNECTIONS_MAX: usize = 16;
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What keeps a role from serving; empty when it is ready. Called once a request; must not wait.
+/// Returns the reasons why a role cannot serve, or an empty list if it is ready. It is called once per request and must
+/// not block.
 pub type Ready = Arc<dyn Fn() -> Vec<String> + Send + Sync>;
 
-/// Serves on `listener` until `shutdown`; the task ends when the connections have.
+/// Serves the status endpoints on `listener` until `shutdown` is cancelled. The returned task ends when all connections
+/// have closed.
 ///
-/// Bind with [`crate::listener::bind`], which refuses addresses beyond loopback while security is off.
+/// Create the listener with [`crate::listener::bind`], which allows only loopback addresses while security is disabled.
 pub fn serve(listener: TcpListener, ready: Ready, shutdown: CancellationToken) -> JoinHandle<()> {
     serve_with_warnings(listener, ready, Arc::new(Vec::new), shutdown)
 }
@@ -72,7 +75,7 @@ async fn serve_connection(stream: TcpStream, router: Router, shutdown: Cancellat
         }
     });
     if let Ok(Err(error)) = ended.await {
-        tracing::debug!(%error, "connection to the status server");
+        tracing::debug!(%error, "a connection to the status server failed");
     }
 }
 
@@ -105,9 +108,9 @@ async fn readiness(State(Checks { ready, warnings }): State<Checks>) -> Response
 /// Responds to a request that matches no route. An unsupported method gets 405 even if the path is unknown.
 async fn unmatched(method: Method) -> Response {
     if matches!(method, Method::GET | Method::HEAD) {
-        text_response(StatusCode::NOT_FOUND, "there are /metrics, /health/live and /health/ready\n")
+        text_response(StatusCode::NOT_FOUND, "not found; try /metrics, /health/live or /health/ready\n")
     } else {
-        text_response(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD\n")
+        text_response(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are allowed\n")
     }
 }
 
@@ -161,13 +164,16 @@ mod tests {
                 .starts_with("HTTP/1.1 405")
         );
         let unknown = ask(address, "POST /conf HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
-        assert!(unknown.starts_with("HTTP/1.1 405") && unknown.ends_with("only GET and HEAD\n"), "{unknown}");
+        assert!(
+            unknown.starts_with("HTTP/1.1 405") && unknown.ends_with("only GET and HEAD are allowed\n"),
+            "{unknown}"
+        );
         let head = ask(address, "HEAD /health/live HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
         assert!(head.starts_with("HTTP/1.1 200") && head.ends_with("\r\n\r\n"), "{head}");
         assert!(head.contains("content-type: text/plain; version=0.0.4; charset=utf-8\r\n"), "{head}");
         assert!(ask(address, "nonsense\r\n\r\n").await.starts_with("HTTP/1.1 400"));
 
-        // A connection that idles does not keep the role from stopping.
+        // An idle connection must not prevent the shutdown.
         let mut idle = TcpStream::connect(address).await.unwrap();
         idle.write_all(b"GET /health/live HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
         idle.read_u8().await.unwrap();

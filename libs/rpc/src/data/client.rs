@@ -1,4 +1,5 @@
-//! The calling end of the block transport: a pool of connections, each made over TCP or, where the datanode is on this host, without the network.
+//! The client of the block transport: a pool of connections over TCP, or over a Unix socket if the datanode is on this
+//! host.
 //!
 //! Every error of the pool, a connection or a response stream names its [`Target`], so callers need not add it.
 
@@ -26,14 +27,14 @@ use super::payload::Payload;
 use crate::VERSION;
 use crate::frame::{Frame, Kind, encode_head};
 
-/// A datanode and where it listens.
+/// A datanode's ID and address.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Target {
-    /// Who must answer there.
+    /// The ID of the datanode that is expected at this address.
     pub datanode: DatanodeId,
-    /// Host name or address.
+    /// The host name or IP address.
     pub host: Arc<str>,
-    /// Port of the block transport.
+    /// The port of the block transport.
     pub port: u16,
 }
 
@@ -43,23 +44,23 @@ impl std::fmt::Display for Target {
     }
 }
 
-/// Which of a datanode's connections a call takes: small calls do not wait behind megabytes.
+/// Selects one of the connections to a datanode, so that small calls do not wait behind large transfers.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Lane {
-    /// Frames of up to some tens of KiB.
+    /// For frames of up to a few tens of KiB.
     Small,
-    /// Chunks of large blocks.
+    /// For the chunks of large blocks.
     Bulk,
 }
 
-/// Tuning of the block transport's client; the defaults serve.
+/// Options of the block transport's client. The defaults suit most uses.
 #[derive(Clone, Debug)]
 pub struct DataOptions {
-    /// For TCP to be up and the greeting to be answered.
+    /// The timeout for establishing the TCP connection and completing the handshake.
     pub connect_timeout: Duration,
-    /// Bytes of requests and of answers asked for that may be in flight on one connection; calls beyond wait.
+    /// The maximum number of request bytes and expected response bytes in flight on one connection. Further calls wait.
     pub credit_bytes: usize,
-    /// Whether datanodes on this host are reached without the network.
+    /// Whether to use a Unix socket and shared memory for datanodes on this host.
     pub local: bool,
 }
 
@@ -76,7 +77,7 @@ enum Slot {
     Connected(Arc<Connection>),
 }
 
-/// The pool. Clones share it.
+/// A pool of connections to datanodes. Clones share the pool.
 #[derive(Clone)]
 pub struct DataClient {
     inner: Arc<Pool>,
@@ -90,15 +91,16 @@ struct Pool {
 }
 
 impl DataClient {
-    /// Makes an empty pool. `cluster` is `None` where the caller does not know it; datanodes then do not compare it.
+    /// Creates an empty pool. Pass `None` for `cluster` if the cluster ID is unknown, in which case it is not verified.
     pub fn new(cluster: Option<ClusterId>, client: ClientId, options: DataOptions) -> Self {
         Self { inner: Arc::new(Pool { cluster, client, options, slots: Mutex::default() }) }
     }
 
-    /// The connection to `target`, made now where there is none; callers that ask at the same time share the attempt.
+    /// Returns the connection to `target`, connecting if necessary. Concurrent callers share one connection attempt.
     ///
     /// # Errors
-    /// `Unavailable` where it cannot be had by `deadline` or the options' timeout; nothing was sent then.
+    /// `Unavailable` if the connection fails or is not established by `deadline` or within the connect timeout. No
+    /// request was sent in that case.
     pub async fn connection(&self, target: &Target, lane: Lane, deadline: Instant) -> Result<Arc<Connection>, Error> {
         let connecting = {
             let mut slots = self.inner.slots.lock();
@@ -107,12 +109,14 @@ impl DataClient {
                 Some(Slot::Connected(connection)) if !connection.is_closed() => return Ok(connection.clone()),
                 Some(Slot::Connecting(connecting)) => connecting.clone(),
                 _ => {
-                    // A task of its own: it goes on although the caller that began it gives up.
+                    // Connect in a separate task, so that the attempt continues if the caller that started it is
+                    // cancelled.
                     let target = target.clone();
                     let connecting = tokio::spawn(connect(self.inner.clone(), target.clone(), lane))
                         .map(move |joined| {
-                            joined
-                                .unwrap_or_else(|error| Err(Error::internal(format!("{target}: connecting: {error}"))))
+                            joined.unwrap_or_else(|error| {
+                                Err(Error::internal(format!("{target}: the connect task failed: {error}")))
+                            })
                         })
                         .boxed()
                         .shared();
@@ -123,15 +127,15 @@ impl DataClient {
         };
         match timeout_at(deadline, connecting).await {
             Ok(outcome) => outcome,
-            Err(_) => Err(Error::new(ErrorCode::Unavailable, format!("{target}: no connection by the deadline"))
+            Err(_) => Err(Error::new(ErrorCode::Unavailable, format!("{target}: deadline exceeded while connecting"))
                 .with_retry(RetryClass::OtherReplica)),
         }
     }
 
-    /// One request, one answer, on the pooled connection. See [`Connection::call`].
+    /// Sends one request on the pooled connection and waits for its response. See [`Connection::call`].
     ///
     /// # Errors
-    /// Those of [`DataClient::connection`] and [`Connection::call`].
+    /// See [`DataClient::connection`] and [`Connection::call`].
     pub async fn call(
         &self,
         target: &Target,
@@ -144,7 +148,7 @@ impl DataClient {
         connection.call(request, payload, deadline).await
     }
 
-    /// Closes every connection; their calls fail.
+    /// Closes all connections and fails their calls.
     pub fn close(&self) {
         let slots = std::mem::take(&mut *self.inner.slots.lock());
         for slot in slots.into_values() {
@@ -155,7 +159,7 @@ impl DataClient {
     }
 }
 
-/// The last handle closes the connections, whose tasks would keep them open otherwise.
+/// Closes the connections when the last handle is dropped, because their tasks would otherwise keep them open.
 impl Drop for Pool {
     fn drop(&mut self) {
         for slot in std::mem::take(self.slots.get_mut()).into_values() {
@@ -166,7 +170,7 @@ impl Drop for Pool {
     }
 }
 
-/// Connects and enters the outcome into the pool.
+/// Connects to `target` and records the outcome in the pool.
 async fn connect(pool: Arc<Pool>, target: Target, lane: Lane) -> Result<Arc<Connection>, Error> {
     let unreachable = |why: String| {
         Error::new(ErrorCode::Unavailable, format!("{target}: {why}")).with_retry(RetryClass::OtherReplica)
@@ -174,7 +178,7 @@ async fn connect(pool: Arc<Pool>, target: Target, lane: Lane) -> Result<Arc<Conn
     let outcome = match tokio::time::timeout(pool.options.connect_timeout, open(&pool, &target, lane)).await {
         Ok(Ok(connection)) => Ok(connection),
         Ok(Err(error)) => Err(unreachable(error.to_string())),
-        Err(_) => Err(unreachable("no answer to the connection attempt".to_owned())),
+        Err(_) => Err(unreachable("connection timeout".to_owned())),
     };
     let mut slots = pool.slots.lock();
     if let Entry::Occupied(mut slot) = slots.entry((target, lane)) {
@@ -199,10 +203,10 @@ async fn open(pool: &Pool, target: &Target, lane: Lane) -> Result<Arc<Connection
     if let Some(local) = local {
         let patience = pool.options.connect_timeout / 4;
         let opened = tokio::time::timeout(patience, open_local(pool, target, &local, lane)).await;
-        match opened.unwrap_or_else(|_| Err(IoError::Protocol("no answer to the greeting".to_owned()))) {
+        match opened.unwrap_or_else(|_| Err(IoError::Protocol("handshake timeout".to_owned()))) {
             Ok(connection) => return Ok(connection),
-            // As where the client is in a container that shares the host but not its network.
-            Err(error) => tracing::debug!(%target, %error, "the datanode is on this host, but is reached over TCP"),
+            // This happens, for example, if the client runs in a container with its own network namespace.
+            Err(error) => tracing::debug!(%target, %error, "failed to connect to the Unix socket; using TCP"),
         }
     }
     Ok(Connection::start(io, target, pool.options.credit_bytes, None))
@@ -216,7 +220,7 @@ async fn open_local(pool: &Pool, target: &Target, local: &LocalSocket, lane: Lan
     Ok(Connection::start(io, target, pool.options.credit_bytes, memory))
 }
 
-/// Exchanges greetings; gives the datanode's.
+/// Performs the handshake and returns the datanode's `Hello`.
 async fn greet<S: AsyncRead + AsyncWrite + Unpin>(
     pool: &Pool,
     target: &Target,
@@ -240,15 +244,15 @@ fn check_answer(pool: &Pool, target: &Target, frame: &Frame) -> Result<Hello, Io
     if frame.kind == Kind::Response
         && let Ok(Response { error: Some(error), .. }) = Response::decode(frame.header.clone())
     {
-        return Err(IoError::Protocol(format!("it refused the connection: {}", Error::from(error))));
+        return Err(IoError::Protocol(format!("the datanode rejected the handshake: {}", Error::from(error))));
     }
     let answer = decode_hello(frame)?;
     if answer.datanode != target.datanode.as_bytes()[..] {
-        return Err(IoError::Protocol("another datanode listens there".to_owned()));
+        return Err(IoError::Protocol("a different datanode is listening at this address".to_owned()));
     }
     match pool.cluster {
         Some(cluster) if answer.cluster != cluster.as_bytes()[..] => {
-            Err(IoError::Protocol("a datanode of another cluster listens there".to_owned()))
+            Err(IoError::Protocol("the datanode at this address belongs to a different cluster".to_owned()))
         }
         _ => Ok(answer),
     }

@@ -1,4 +1,4 @@
-//! A connection to a datanode: many calls in flight, answers by the number of their call.
+//! A connection to a datanode, which multiplexes many calls and matches responses to them by call ID.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -23,39 +23,42 @@ use super::memory::{Memory, SLOT_BYTES, Slot, decode_place};
 use super::payload::Payload;
 use crate::frame::{Frame, Kind, encode_head, encode_shared_head};
 
-/// What a call counts for besides its payloads, bytes.
+/// The credit that each call uses in addition to its payloads, in bytes.
 const CALL_COST: usize = 512;
-/// Bytes of an answer that get no slot: a small read, or the window or two more with which one of whole slots is asked for.
+/// The number of response bytes for which no shared memory slot is lent. This covers a small read, and the one or two
+/// extra checksum windows that a read of whole slots requests.
 const UNLENT_MAX: usize = 128 << 10;
-/// Answers taken before requests get their turn.
+/// The maximum number of responses that are read before queued requests are written.
 const FRAMES_IN_A_ROW: usize = 64;
 
-/// An answer of several, and whether it is the last.
+/// One response of a stream with its payload, and whether it is the last.
 type Piece = Result<(Response, Bytes, bool), Error>;
 
 enum Waiter {
     One(oneshot::Sender<Result<(Response, Bytes), Error>>),
-    /// Bounded by the bytes that the caller asked for, which hold credit.
+    /// The channel is unbounded, but its contents are limited by the requested bytes, for which the call holds credit.
     Many {
         answers: mpsc::UnboundedSender<Piece>,
         bytes_left: usize,
     },
 }
 
-/// How long nothing has to come before a connection counts as dead: a call may begin just before its deadline.
+/// The minimum time without any received frame before a timeout closes the connection. A shorter time proves nothing,
+/// because a call may start just before its deadline.
 const SILENCE_MIN: Duration = Duration::from_millis(500);
 
-/// A call that is not answered yet.
+/// A call that has not received its last response.
 struct Open {
     waiter: Waiter,
-    /// Its share of the credit: that is for bytes on their way, not for answers that nobody has looked at.
+    /// The credit that the call holds. It is released when the last response arrives, not when the caller reads it.
     cost: usize,
 }
 
 struct Calls {
     next: u64,
     open: HashMap<u64, Open>,
-    /// Memory that the datanode may write to until a call's last answer, whether or not somebody still waits for it.
+    /// The shared memory slots of each call. The datanode may write to them until the call's last response, even if the
+    /// caller has stopped waiting.
     lent: HashMap<u64, Vec<Slot>>,
     failure: Option<Error>,
 }
@@ -67,13 +70,14 @@ pub struct Connection {
     calls: Mutex<Calls>,
     credit: Semaphore,
     credit_total: usize,
-    /// Frames received: a call that times out while nothing came at all takes the connection for dead.
+    /// The number of received frames. If a call times out and no frame at all has arrived, the connection is considered
+    /// dead.
     received: AtomicU64,
-    /// Shared with a datanode on this host.
+    /// The memory shared with the datanode, if it is on this host.
     memory: Option<Arc<Memory>>,
 }
 
-/// A call's entry in the table: it goes with the last answer, or when the caller does.
+/// Removes a call from the table and releases its credit if the caller is dropped before the last response.
 struct Held {
     connection: Arc<Connection>,
     call: u64,
@@ -89,7 +93,7 @@ impl Drop for Held {
 }
 
 impl Connection {
-    /// Serves calls over a socket on which greetings were exchanged.
+    /// Starts the connection's task on a socket that has completed the handshake.
     pub(super) fn start<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
         io: Io<S>,
         target: &Target,
@@ -110,28 +114,30 @@ impl Connection {
         connection
     }
 
-    /// Whom it reaches.
+    /// Returns the datanode to which this connection leads.
     pub fn target(&self) -> &Target {
         &self.target
     }
 
-    /// Whether it is gone; the pool then makes another.
+    /// Returns whether the connection is closed. The pool replaces a closed connection.
     pub fn is_closed(&self) -> bool {
         self.outbox.is_closed()
     }
 
-    /// Closes it; calls in flight fail with `Unavailable`.
+    /// Closes the connection. Calls in flight fail with `Unavailable`.
     pub fn close(&self) {
-        self.fail("closed by this side".to_owned());
+        self.fail("the client closed the connection".to_owned());
     }
 
-    /// Sends one request and waits for its one answer. An error answer is an `Err`.
+    /// Sends one request and waits for its single response. An error response is returned as `Err`.
     ///
-    /// cancel-safe: dropped, the request may or may not have its effect, and its answer is discarded.
+    /// cancel-safe: if the future is dropped, the request may or may not take effect, and its response is discarded.
     ///
     /// # Errors
-    /// What the datanode answers; `Unavailable` where the connection breaks, `DeadlineExceeded` at the deadline (both: it
-    /// may have had its effect); `Overloaded` where no credit could be had by then (nothing was sent).
+    /// - The datanode's error.
+    /// - `Unavailable` if the connection fails, or `DeadlineExceeded`. In both cases, the request may have taken
+    ///   effect.
+    /// - `Overloaded` if no credit became available by the deadline. The request was not sent.
     pub async fn call(
         self: &Arc<Self>,
         request: &Request,
@@ -141,12 +147,12 @@ impl Connection {
         self.send(request, payload, deadline).await?.wait(deadline).await
     }
 
-    /// Sends one request without waiting for its answer: requests sent one after the other arrive in that order.
+    /// Sends one request without waiting for its response. Requests arrive in the order in which they are sent.
     ///
-    /// cancel-safe: dropped while it waits for credit, nothing was sent.
+    /// cancel-safe: if the future is dropped while it waits for credit, nothing was sent.
     ///
     /// # Errors
-    /// Those of [`Connection::call`] that come before the answer.
+    /// The errors of [`Connection::call`] that can occur before the response.
     pub async fn send(
         self: &Arc<Self>,
         request: &Request,
@@ -158,12 +164,12 @@ impl Connection {
         Ok(PendingAnswer { held, answer })
     }
 
-    /// Sends one request that is answered by several frames, with `answer_bytes` of payload at most.
+    /// Sends a request that has a stream of responses, with at most `response_bytes` of payload in total.
     ///
-    /// cancel-safe: dropping the stream gives the rest up.
+    /// cancel-safe: dropping the stream discards the remaining responses.
     ///
     /// # Errors
-    /// As [`Connection::call`]; the stream's items fail likewise.
+    /// See [`Connection::call`]. The stream's items can fail in the same ways.
     pub async fn stream(
         self: &Arc<Self>,
         request: &Request,
@@ -177,8 +183,8 @@ impl Connection {
         Ok(ResponseStream { held, answers, deadline, ended: false })
     }
 
-    /// Sends a request whose answer nobody waits for, without credit: for small farewells. Nothing is sent where the
-    /// connection is gone.
+    /// Sends a request without using credit or waiting for a response. This is meant for small cleanup requests. Does
+    /// nothing if the connection is closed.
     pub fn notify(&self, request: &Request) {
         let call = {
             let mut calls = self.calls.lock();
@@ -187,9 +193,9 @@ impl Connection {
             call
         };
         match encode_head(Kind::Request, true, call, request, 0) {
-            // A connection that is gone has told the datanode already.
+            // If the connection is closed, the datanode has already cleaned up.
             Ok(head) => drop(self.outbox.push(head, Bytes::new(), |_| {})),
-            Err(error) => tracing::debug!(target = %self.target, error = %error, "notice not sent"),
+            Err(error) => tracing::debug!(target = %self.target, error = %error, "failed to encode a notification"),
         }
     }
 
@@ -209,7 +215,8 @@ impl Connection {
                 Ok(Ok(permit)) => permit,
                 Ok(Err(_)) => return Err(self.failure()),
                 Err(_) => {
-                    let message = format!("{}: too many bytes are in flight", self.target);
+                    let message =
+                        format!("{}: timeout while waiting to send: too many bytes are in flight", self.target);
                     return Err(Error::new(ErrorCode::Overloaded, message));
                 }
             },
@@ -219,7 +226,7 @@ impl Connection {
         let call = {
             let mut calls = self.calls.lock();
             if let Some(failure) = &calls.failure {
-                // Nobody would answer.
+                // The connection has failed, so no response would ever arrive.
                 return Err(failure.clone());
             }
             let call = calls.next;
@@ -240,20 +247,22 @@ impl Connection {
         if self.outbox.push(head, payload, |_| {}) { Ok(held) } else { Err(self.failure()) }
     }
 
-    /// Memory for a large answer, as far as there is some; what finds no room in it comes over the socket.
+    /// Takes as many shared memory slots as a large response needs, if they are available. Data that does not fit
+    /// arrives over the socket.
     fn slots(&self, answer_bytes: usize) -> Vec<Slot> {
         let Some(memory) = &self.memory else { return Vec::new() };
         let count = answer_bytes.saturating_sub(UNLENT_MAX).div_ceil(SLOT_BYTES);
         std::iter::from_fn(|| memory.take_any()).take(count).collect()
     }
 
-    /// Finds the payload of an answer in the memory that was lent for it. The last answer gives the rest of that back.
+    /// Replaces a response's slot reference with the data in that slot. On the last response, releases the call's
+    /// remaining slots.
     fn claim(&self, frame: &mut Frame) -> Result<(), IoError> {
         let mut calls = self.calls.lock();
         let mut lent = match calls.lent.entry(frame.call) {
             Entry::Occupied(lent) => lent,
             Entry::Vacant(_) if frame.shared => {
-                return Err(IoError::Protocol("an answer in memory that was not lent".to_owned()));
+                return Err(IoError::Protocol("the response refers to shared memory that was not lent".to_owned()));
             }
             Entry::Vacant(_) => return Ok(()),
         };
@@ -262,8 +271,9 @@ impl Connection {
                 let at = lent.get().iter().position(|slot| slot.number() == number)?;
                 lent.get_mut().swap_remove(at).freeze(length)
             });
-            frame.payload =
-                payload.ok_or_else(|| IoError::Protocol("an answer in memory that was not lent for it".to_owned()))?;
+            frame.payload = payload.ok_or_else(|| {
+                IoError::Protocol("the response refers to a slot that was not lent to its call".to_owned())
+            })?;
         }
         if frame.last {
             lent.remove();
@@ -272,14 +282,14 @@ impl Connection {
     }
 
     fn failure(&self) -> Error {
-        self.calls.lock().failure.clone().unwrap_or_else(|| self.broken("the connection broke"))
+        self.calls.lock().failure.clone().unwrap_or_else(|| self.broken("the connection was lost"))
     }
 
     fn broken(&self, why: &str) -> Error {
         Error::new(ErrorCode::Unavailable, format!("{}: {why}", self.target))
     }
 
-    /// Ends the connection and every call on it.
+    /// Closes the connection and fails all its calls.
     fn fail(&self, why: String) {
         let error = self.broken(&why);
         let open = {
@@ -290,7 +300,7 @@ impl Connection {
         self.outbox.close();
         self.credit.close();
         for open in open.into_values() {
-            // A caller that went away no longer wants to know.
+            // A send fails only if the caller has stopped waiting.
             match open.waiter {
                 Waiter::One(sender) => drop(sender.send(Err(error.clone()))),
                 Waiter::Many { answers, .. } => drop(answers.send(Err(error.clone()))),
@@ -298,28 +308,30 @@ impl Connection {
         }
     }
 
-    /// Hands an answer to its caller.
+    /// Delivers a response to its caller.
     fn dispatch(&self, mut frame: Frame) -> Result<(), IoError> {
         self.claim(&mut frame)?;
         self.received.fetch_add(1, Ordering::Relaxed);
         if frame.kind != Kind::Response {
-            return Err(IoError::Protocol(format!("the datanode sent a frame of kind {:?}", frame.kind)));
+            return Err(IoError::Protocol(format!("expected a response, but got a frame of kind {:?}", frame.kind)));
         }
         let waiter = {
             let mut calls = self.calls.lock();
             if frame.call == 0 || frame.call >= calls.next {
-                return Err(IoError::Protocol(format!("an answer to call {}, which was never made", frame.call)));
+                return Err(IoError::Protocol(format!("received a response to unknown call {}", frame.call)));
             }
             match calls.open.entry(frame.call) {
-                // Given up by its caller.
+                // The caller has cancelled the call.
                 Entry::Vacant(_) => return Ok(()),
-                // Whoever waits for an answer that breaks the protocol stays in the table, and learns of it when the connection fails.
+                // On a protocol violation, the call stays in the table, so that its caller gets the connection's error.
                 Entry::Occupied(mut open) => match &mut open.get_mut().waiter {
                     Waiter::One(_) if !frame.last => {
-                        return Err(IoError::Protocol("several answers came to a call that has one".to_owned()));
+                        return Err(IoError::Protocol(
+                            "received several responses to a single-response call".to_owned(),
+                        ));
                     }
                     Waiter::Many { bytes_left, .. } if *bytes_left < frame.payload.len() => {
-                        return Err(IoError::Protocol("more bytes came than were asked for".to_owned()));
+                        return Err(IoError::Protocol("received more bytes than were requested".to_owned()));
                     }
                     Waiter::Many { answers, bytes_left } if !frame.last => {
                         *bytes_left -= frame.payload.len();
@@ -334,13 +346,13 @@ impl Connection {
             }
         };
         let response = Response::decode(frame.header)
-            .map_err(|error| IoError::Protocol(format!("an answer that does not decode: {error}")))?;
+            .map_err(|error| IoError::Protocol(format!("failed to decode a response: {error}")))?;
         let outcome = match response.error {
             Some(error) => Err(Error::from(error).context(&self.target)),
             None => Ok((response, frame.payload)),
         };
         match waiter {
-            // A caller that went away no longer wants its answer.
+            // A send fails only if the caller has stopped waiting.
             Waiter::One(sender) => drop(sender.send(outcome)),
             Waiter::Many { answers, .. } => {
                 drop(answers.send(outcome.map(|(response, payload)| (response, payload, frame.last))));
@@ -351,27 +363,28 @@ impl Connection {
 }
 
 impl Held {
+    /// Returns the timeout error for this call. Also closes the connection if the datanode has sent nothing at all.
     fn late(&self) -> Error {
         let connection = &self.connection;
         let is_silent = connection.received.load(Ordering::Relaxed) == self.received_before;
         if is_silent && self.since.elapsed() >= SILENCE_MIN {
-            connection.fail("nothing came from it within a call's time".to_owned());
+            connection.fail("closed the connection: the datanode sent nothing before a call's timeout".to_owned());
         }
-        Error::new(ErrorCode::DeadlineExceeded, format!("{}: no answer in time", connection.target))
+        Error::new(ErrorCode::DeadlineExceeded, format!("{}: request timeout", connection.target))
     }
 }
 
-/// A request on its way; dropped, its answer is discarded.
+/// A request in flight. Dropping it discards the response.
 pub struct PendingAnswer {
     held: Held,
     answer: oneshot::Receiver<Result<(Response, Bytes), Error>>,
 }
 
 impl PendingAnswer {
-    /// Waits for the answer. cancel-safe.
+    /// Waits for the response. cancel-safe.
     ///
     /// # Errors
-    /// As [`Connection::call`].
+    /// See [`Connection::call`].
     pub async fn wait(&mut self, deadline: Instant) -> Result<(Response, Bytes), Error> {
         match timeout_at(deadline, &mut self.answer).await {
             Ok(Ok(outcome)) => outcome,
@@ -381,7 +394,7 @@ impl PendingAnswer {
     }
 }
 
-/// The answers of one call.
+/// The stream of responses to one call.
 pub struct ResponseStream {
     held: Held,
     answers: mpsc::UnboundedReceiver<Piece>,
@@ -390,10 +403,10 @@ pub struct ResponseStream {
 }
 
 impl ResponseStream {
-    /// The next answer; `None` after the last. cancel-safe.
+    /// Returns the next response, or `None` after the last one. cancel-safe.
     ///
     /// # Errors
-    /// As [`Connection::call`]; after an error there is nothing more.
+    /// See [`Connection::call`]. The stream ends after an error.
     pub async fn next(&mut self) -> Result<Option<(Response, Bytes)>, Error> {
         let deadline = self.deadline;
         match timeout_at(deadline, std::future::poll_fn(|cx| self.poll_next(cx))).await {
@@ -402,17 +415,17 @@ impl ResponseStream {
         }
     }
 
-    /// [`ResponseStream::next`] without its deadline, for callers that watch the time themselves.
+    /// Polls for the next response without applying the deadline, for callers that have their own timer.
     ///
     /// # Errors
-    /// As [`ResponseStream::next`].
+    /// See [`ResponseStream::next`].
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<(Response, Bytes)>, Error>> {
         if self.ended {
             return Poll::Ready(Ok(None));
         }
         let outcome = match self.answers.poll_recv(cx) {
             Poll::Ready(Some(outcome)) => outcome,
-            // Only an answer marked as the last ends a stream in order.
+            // A stream ends successfully only with a response that is marked as the last.
             Poll::Ready(None) => Err(self.held.connection.failure()),
             Poll::Pending => return Poll::Pending,
         };
@@ -420,14 +433,14 @@ impl ResponseStream {
         Poll::Ready(outcome.map(|(response, payload, _)| Some((response, payload))))
     }
 
-    /// Ends the stream as of a deadline that passed; gives the error.
+    /// Ends the stream because its deadline has passed, and returns the timeout error.
     pub fn give_up(&mut self) -> Error {
         self.ended = true;
         self.held.late()
     }
 }
 
-/// The connection's task.
+/// Reads responses and writes requests until the connection fails or is closed.
 async fn run<S: AsyncRead + AsyncWrite + Unpin>(mut io: Io<S>, outbox: Arc<Outbox>, connection: Arc<Connection>) {
     let ended = std::future::poll_fn(|cx| -> Poll<IoError> {
         for taken in 0.. {

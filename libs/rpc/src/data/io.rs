@@ -1,4 +1,4 @@
-//! One connection's socket: reads frames, writes what its outbox holds.
+//! The socket I/O of one connection: reads frames, and writes the frames queued in its outbox.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -14,21 +14,23 @@ use tokio::sync::Notify;
 use super::payload::Payload;
 use crate::frame::{Frame, FrameError, Kind, PREFIX_LENGTH, Prefix};
 
-/// Size of the read buffer. Payloads that fit into it stay slices of it.
+/// The size of the read buffer. A payload that fits in it is returned as a slice of it.
 const READ_BUFFER: usize = 64 << 10;
-/// A payload of more than this is read into a buffer of its own.
+/// A payload larger than this is read into its own buffer.
 const OWN_BUFFER_MIN: usize = 16 << 10;
-/// After such a payload, the next head is read with no more than this: what it reads too much is copied.
+/// The maximum size of the read that follows a large payload. It is small because any bytes of the next payload that it
+/// reads must be copied.
 const READ_AFTER_LARGE: usize = 4 << 10;
-/// Payloads up to this are copied behind their head: a slice more costs the kernel as much.
+/// A payload up to this size is copied into one buffer with its head, because an extra slice costs the kernel as much
+/// as the copy.
 const COPY_MAX: usize = 512;
-/// Slices of one vectored write.
+/// The maximum number of slices in one vectored write.
 const SLICES_MAX: usize = 64;
 
-/// Frames that wait to be written, and the flow of one connection. Shared by the connection's task and all who send.
+/// The write queue and flow-control counters of one connection, shared by the connection's task and all senders.
 pub(crate) struct Outbox {
     state: Mutex<OutboxState>,
-    /// Told when queued bytes fall below the low mark.
+    /// Notified when the queued bytes fall to `queued_max` or below.
     room: Notify,
     room_at: usize,
 }
@@ -36,9 +38,9 @@ pub(crate) struct Outbox {
 #[derive(Default)]
 pub(crate) struct OutboxState {
     segments: VecDeque<Bytes>,
-    /// Bytes queued here or being written.
+    /// The number of bytes that are queued or being written.
     queued: usize,
-    /// Requests being handled, and what they count for in bytes (servers).
+    /// The number of requests being handled, and their cost in bytes. Only servers use these counters.
     pub outstanding: usize,
     pub handling: usize,
     waker: Option<Waker>,
@@ -51,7 +53,8 @@ impl Outbox {
         Self { state: Mutex::default(), room: Notify::new(), room_at }
     }
 
-    /// Queues a frame and, under the same lock, changes the flow's counts. False where the connection is gone.
+    /// Queues a frame and runs `update` on the flow-control counters under the same lock. Returns `false` if the
+    /// connection is closed.
     pub(crate) fn push(&self, head: Bytes, payload: impl Into<Payload>, change: impl FnOnce(&mut OutboxState)) -> bool {
         let payload = payload.into();
         let waker = {
@@ -72,14 +75,14 @@ impl Outbox {
             }
             state.waker.take()
         };
-        // Outside the lock: the woken task takes it first thing.
+        // Wake the task outside the lock, because it takes the lock immediately.
         if let Some(waker) = waker {
             waker.wake();
         }
         true
     }
 
-    /// Changes the flow's counts alone.
+    /// Runs `update` on the flow-control counters without queuing a frame.
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut OutboxState) -> T) -> T {
         change(&mut self.state.lock())
     }
@@ -88,7 +91,7 @@ impl Outbox {
         self.state.lock().closed
     }
 
-    /// Nothing is sent any more; who waits for room is let go.
+    /// Discards the queued frames, rejects further ones and wakes all waiting tasks.
     pub(crate) fn close(&self) {
         let waker = {
             let mut state = self.state.lock();
@@ -107,7 +110,7 @@ impl Outbox {
         state.closed || state.queued <= self.room_at
     }
 
-    /// Waits until fewer bytes than the mark are queued, or the connection is gone. cancel-safe.
+    /// Waits until at most `queued_max` bytes are queued or the connection is closed. cancel-safe.
     pub(crate) async fn wait_for_room(&self) {
         loop {
             let room = self.room.notified();
@@ -136,7 +139,7 @@ impl Outbox {
 
 enum Reading {
     Head,
-    /// `filled` bytes of the payload are here.
+    /// A large payload is being read, of which `filled` bytes have arrived.
     Payload {
         prefix: Prefix,
         header: Bytes,
@@ -145,7 +148,7 @@ enum Reading {
     },
 }
 
-/// A socket with its buffers.
+/// A socket with its read and write buffers.
 pub(crate) struct Io<S> {
     socket: S,
     buffer: BytesMut,
@@ -154,12 +157,12 @@ pub(crate) struct Io<S> {
     writing: VecDeque<Bytes>,
 }
 
-/// How a connection ended.
+/// The reason why a connection ended.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum IoError {
     #[error("the peer closed the connection")]
     Closed,
-    #[error("the peer closed the connection within a frame")]
+    #[error("the peer closed the connection in the middle of a frame")]
     Torn,
     #[error("{0}")]
     Socket(#[from] io::Error),
@@ -174,7 +177,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Io<S> {
         Self { socket, buffer: BytesMut::new(), reading: Reading::Head, after_large: false, writing: VecDeque::new() }
     }
 
-    /// The next frame, as soon as it is there.
+    /// Polls for the next complete frame.
     pub(crate) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Result<Frame, IoError>> {
         loop {
             if let Some(frame) = self.parse()? {
@@ -208,7 +211,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Io<S> {
         }
     }
 
-    /// A frame out of what was read, if it is complete.
+    /// Returns the next frame from the buffered bytes, if it is complete.
     fn parse(&mut self) -> Result<Option<Frame>, IoError> {
         if let Reading::Payload { payload, filled, .. } = &self.reading
             && *filled < payload.len()
@@ -246,7 +249,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Io<S> {
             let payload = self.buffer.split_to(prefix.payload_length).freeze();
             return Ok(Some(frame(prefix, header, payload)));
         }
-        // The only copy of payload bytes: those that came with the head (at most READ_AFTER_LARGE in a row of large ones).
+        // Only the payload bytes that arrived with the head are copied. In a series of large frames, that is at most
+        // `READ_AFTER_LARGE` bytes.
         let mut payload = PAYLOADS.take(prefix.payload_length);
         let filled = self.buffer.len();
         payload[..filled].copy_from_slice(&self.buffer.split());
@@ -254,7 +258,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Io<S> {
         Ok(None)
     }
 
-    /// Writes what `outbox` holds. Ready when all of it has gone out; registers for what is queued later.
+    /// Writes the frames queued in `outbox`. Returns `Ready` once all are written, and registers the task to be woken
+    /// for later frames.
     pub(crate) fn poll_flush(&mut self, cx: &mut Context<'_>, outbox: &Outbox) -> Poll<Result<(), IoError>> {
         loop {
             {
@@ -284,7 +289,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Io<S> {
                 }
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error.into())),
                 Poll::Pending => {
-                    // Whoever queues more meanwhile must not be lost; the socket wakes us for what is here.
+                    // The socket wakes the task for the pending write. Register with the outbox too, so that no newly
+                    // queued frame is missed.
                     let mut state = outbox.state.lock();
                     state.waker = Some(cx.waker().clone());
                     return Poll::Pending;
@@ -305,12 +311,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Io<S> {
         debug_assert_eq!(written, 0);
     }
 
-    /// One frame, for greetings.
+    /// Reads one frame. Used for handshakes.
     pub(crate) async fn read_frame(&mut self) -> Result<Frame, IoError> {
         std::future::poll_fn(|cx| self.poll_frame(cx)).await
     }
 
-    /// Writes everything queued, for greetings and farewells.
+    /// Writes all queued frames. Used for handshakes, including rejected ones.
     pub(crate) async fn flush(&mut self, outbox: &Outbox) -> Result<(), IoError> {
         std::future::poll_fn(|cx| self.poll_flush(cx, outbox)).await
     }
@@ -320,14 +326,14 @@ fn frame(prefix: Prefix, header: Bytes, payload: Bytes) -> Frame {
     Frame { kind: prefix.kind, last: prefix.last, shared: prefix.shared, call: prefix.call, header, payload }
 }
 
-/// A greeting frame's message.
+/// Decodes the message of a handshake frame.
 pub(crate) fn decode_hello(frame: &Frame) -> Result<ozone_proto::datanode::v1::Hello, IoError> {
     use prost::Message;
     if frame.kind != Kind::Hello {
-        return Err(IoError::Protocol(format!("the connection begins with a frame of kind {:?}", frame.kind)));
+        return Err(IoError::Protocol(format!("expected a handshake, but got a frame of kind {:?}", frame.kind)));
     }
     ozone_proto::datanode::v1::Hello::decode(frame.header.clone())
-        .map_err(|error| IoError::Protocol(format!("a greeting that does not decode: {error}")))
+        .map_err(|error| IoError::Protocol(format!("failed to decode the handshake: {error}")))
 }
 
 #[cfg(test)]
@@ -341,7 +347,7 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
-        /// Whatever the sizes of frames and of reads, the frames come out as they went in.
+        /// Frames arrive unchanged for any combination of frame sizes and read sizes.
         #[test]
         fn frames_survive_any_fragmentation(
             sizes in prop::collection::vec(prop_oneof![0..2000_usize, 60_000..70_000_usize, 0..300_000_usize], 1..12),
@@ -349,7 +355,7 @@ mod tests {
         ) {
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
             runtime.block_on(async {
-                // One byte a time is slow for large frames.
+                // A tiny pipe would make the test too slow for large frames.
                 let pipe = if pipe < 50 && sizes.iter().sum::<usize>() > 100_000 { pipe * 1000 } else { pipe };
                 let (near, far) = tokio::io::duplex(pipe);
                 let (mut near, mut far) = (Io::new(near), Io::new(far));

@@ -1,11 +1,16 @@
-//! The way to a datanode on the same host: a Unix socket, and memory to read into ([`super::memory`]).
+//! The local transport to a datanode on the same host: a Unix socket, and shared memory for reads ([`super::memory`]).
 //!
-//! No setting leads there. A client greets over TCP, as everybody does, and says on which machine it runs; a datanode on the same one answers
-//! with the name of its socket. The name is an abstract one that the kernel chose, so that it cannot be taken before the datanode has it,
-//! needs no folder, and leads nowhere from a container with a network of its own. Should somebody get the name of a datanode that just ended, he
-//! is refused for running as another user than the one that the greeting told. Whatever goes wrong, the client keeps its TCP connection.
+//! It needs no configuration. A client first performs the usual handshake over TCP, which includes its host's ID. A
+//! datanode on the same host responds with the name of its Unix socket. If any later step fails, the client keeps using
+//! its TCP connection.
 //!
-//! The socket carries the same frames. Before the first one stands a byte, with which the descriptor of the client's memory travels.
+//! The socket has an abstract name that the kernel chooses. No other process can take the name before the datanode, it
+//! needs no directory, and it is unreachable from a container with its own network namespace. If another user takes the
+//! name after the datanode has exited, the client rejects the socket, because its owner differs from the user ID in the
+//! handshake.
+//!
+//! The socket carries the same frames as TCP. They are preceded by one byte, to which the file descriptor of the
+//! client's shared memory is attached.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -25,29 +30,31 @@ use tokio::net::{UnixListener, UnixStream};
 
 use super::memory::Memory;
 
-/// Connections waiting to be accepted.
+/// The maximum number of connections that wait to be accepted.
 const BACKLOG: i32 = 1024;
-/// The byte before the first frame: version of what comes with it.
+/// The version of the local transport, which is sent as the byte before the first frame.
 const VERSION: u8 = 1;
 const FLAGS: SocketFlags = SocketFlags::CLOEXEC.union(SocketFlags::NONBLOCK);
 
-/// This machine since it started, the same in all its containers; empty where the system does not say.
+/// Returns the host's boot ID, which is the same in all its containers. Returns an empty value if the ID is
+/// unavailable.
 pub(super) fn host() -> Bytes {
     static HOST: OnceLock<Bytes> = OnceLock::new();
     HOST.get_or_init(|| std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default().into()).clone()
 }
 
-/// Listens under a name that the kernel chooses; gives what clients are told.
+/// Listens on a Unix socket whose name the kernel chooses. Returns the listener and the details to advertise to
+/// clients.
 ///
 /// # Errors
-/// Those of the system.
+/// Fails if a system call fails.
 pub(super) fn listen() -> io::Result<(UnixListener, LocalSocket)> {
     let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, FLAGS, None)?;
     rustix::net::bind(&socket, &SocketAddrUnix::new_unnamed())?;
     rustix::net::listen(&socket, BACKLOG)?;
     let listener = net::UnixListener::from(socket);
     let address = listener.local_addr()?;
-    let name = address.as_abstract_name().ok_or_else(|| io::Error::other("the kernel chose no name"))?;
+    let name = address.as_abstract_name().ok_or_else(|| io::Error::other("the Unix socket has no abstract name"))?;
     let local = LocalSocket { name: Bytes::copy_from_slice(name), uid: rustix::process::geteuid().as_raw() };
     Ok((UnixListener::from_std(listener)?, local))
 }
@@ -55,28 +62,29 @@ pub(super) fn listen() -> io::Result<(UnixListener, LocalSocket)> {
 /// Connects to a datanode's socket.
 ///
 /// # Errors
-/// `PermissionDenied` where it is another user's; those of the system.
+/// `PermissionDenied` if the socket belongs to a different user than advertised, or the error of a failed system call.
 pub(super) fn dial(local: &LocalSocket) -> io::Result<UnixStream> {
     let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, FLAGS, None)?;
-    // At once: such a socket has nothing to wait for but a place in the backlog, and then it fails.
+    // This never blocks: a non-blocking Unix socket either connects immediately or fails because the backlog is full.
     rustix::net::connect(&socket, &SocketAddrUnix::new_abstract_name(&local.name)?)?;
     let socket = UnixStream::from_std(socket.into())?;
     let owner = socket.peer_cred()?.uid();
     if owner != local.uid {
-        let text = format!("its socket is user {owner}'s, the datanode runs as {}", local.uid);
+        let text = format!("the Unix socket belongs to user {owner}, but the datanode runs as user {}", local.uid);
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
     }
     Ok(socket)
 }
 
-/// Connects to a datanode's socket and hands memory over, where such is wanted and can be had.
+/// Connects to a datanode's socket. If `with_memory` is set and shared memory can be created, also passes it to the
+/// datanode.
 ///
 /// # Errors
-/// Those of [`dial`].
+/// See [`dial`].
 pub(super) async fn connect(local: &LocalSocket, with_memory: bool) -> io::Result<(UnixStream, Option<Arc<Memory>>)> {
     let socket = dial(local)?;
     let made = with_memory.then(Memory::create).transpose().unwrap_or_else(|error| {
-        tracing::debug!(%error, "no memory to share with datanodes");
+        tracing::debug!(%error, "failed to create shared memory; reading over the socket instead");
         None
     });
     let (memory, file) = made.unzip();
@@ -84,10 +92,10 @@ pub(super) async fn connect(local: &LocalSocket, with_memory: bool) -> io::Resul
     Ok((socket, memory))
 }
 
-/// Sends what goes before the first frame.
+/// Sends the version byte, with the shared memory's file descriptor attached if there is one.
 ///
 /// # Errors
-/// Those of the system.
+/// Fails if a system call fails.
 pub(super) async fn hand_over(socket: &UnixStream, file: Option<&OwnedFd>) -> io::Result<()> {
     let files = file.map(AsFd::as_fd);
     let sent = socket.async_io(Interest::WRITABLE, || {
@@ -101,10 +109,11 @@ pub(super) async fn hand_over(socket: &UnixStream, file: Option<&OwnedFd>) -> io
     sent.await.map(|_| ())
 }
 
-/// Takes what a client that connected hands over.
+/// Receives a new client's version byte, and maps its shared memory if it sent any.
 ///
 /// # Errors
-/// `InvalidData` where it speaks another version, `InvalidInput` where its memory is none to share; those of the system.
+/// `InvalidData` if the client uses another version, `InvalidInput` if its file descriptor is not valid shared memory,
+/// or the error of a failed system call.
 pub(super) async fn accept(socket: &UnixStream) -> io::Result<Option<Arc<Memory>>> {
     let received = socket.async_io(Interest::READABLE, || {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
@@ -112,7 +121,7 @@ pub(super) async fn accept(socket: &UnixStream) -> io::Result<Option<Arc<Memory>
         let mut version = [0];
         let mut slices = [IoSliceMut::new(&mut version)];
         let bytes = rustix::net::recvmsg(socket, &mut slices, &mut control, RecvFlags::CMSG_CLOEXEC)?.bytes;
-        // The kernel has closed those that found no room here, and the rest closes itself.
+        // The kernel closes any descriptors that did not fit in the buffer, and unused ones are closed on drop.
         let files = control.drain().find_map(|message| match message {
             RecvAncillaryMessage::ScmRights(mut files) => files.next(),
             _ => None,
@@ -121,8 +130,9 @@ pub(super) async fn accept(socket: &UnixStream) -> io::Result<Option<Arc<Memory>
     });
     match received.await? {
         ([VERSION], file) => file.map(|file| Memory::attach(&file)).transpose(),
-        ([other], _) => {
-            Err(io::Error::new(io::ErrorKind::InvalidData, format!("version {other} of the local transport")))
-        }
+        ([other], _) => Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("unsupported version {other} of the local transport"),
+        )),
     }
 }

@@ -1,4 +1,4 @@
-//! The way past the network with peers that lie, are silent, or are somebody else.
+//! Tests of the local transport with peers that are malicious, unresponsive or have the wrong identity.
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ fn target(port: u16) -> Target {
 }
 
 fn client() -> DataClient {
-    // A quarter of it is what the way past the network may take.
+    // The attempt to use the local transport gets a quarter of this timeout.
     let options = DataOptions { connect_timeout: Duration::from_secs(2), ..DataOptions::default() };
     DataClient::new(Some(ClusterId::from_bytes(CLUSTER)), ClientId::from_bytes([5; 16]), options)
 }
@@ -55,11 +55,11 @@ fn hello(datanode: [u8; 16], local: Option<LocalSocket>) -> Hello {
 async fn send<S: AsyncRead + AsyncWrite + Unpin>(io: &mut Io<S>, head: Bytes, payload: Bytes) {
     let outbox = Outbox::new(usize::MAX);
     outbox.push(head, payload, |_| {});
-    // Whoever hung up already shows it at the next read.
+    // If the peer has already disconnected, the next read reports it.
     let _sent = io.flush(&outbox).await;
 }
 
-/// Greets as a datanode, then answers each request with what `answer` makes of it.
+/// Performs the handshake as a datanode, then responds to each request with the result of `respond`.
 async fn pretend<S: AsyncRead + AsyncWrite + Unpin>(
     socket: S,
     greeting: Hello,
@@ -75,7 +75,7 @@ async fn pretend<S: AsyncRead + AsyncWrite + Unpin>(
     }
 }
 
-/// A datanode on TCP that tells of `local` and answers everything with `tcp`.
+/// Starts a fake datanode on TCP that advertises `local` and responds to every request with the payload `tcp`.
 async fn tells_of(local: LocalSocket) -> Target {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -106,26 +106,26 @@ fn on_socket<F: Future<Output = ()> + Send + 'static>(serve: impl Fn(UnixStream)
 async fn whatever_is_wrong_on_the_way_past_the_network_tcp_serves() {
     let honest = on_socket(|socket| async move {
         let _memory = local::accept(&socket).await.unwrap();
-        pretend(socket, hello(DATANODE, None), |_| panic!("nobody should ask here")).await;
+        pretend(socket, hello(DATANODE, None), |_| panic!("unexpected request")).await;
     });
     let cases = [
-        ("a name that nobody has", LocalSocket { name: b"none".as_slice().into(), ..honest.clone() }),
-        ("no name", LocalSocket { name: Bytes::new(), ..honest.clone() }),
-        ("a name that cannot be", LocalSocket { name: vec![1; 500].into(), ..honest.clone() }),
-        ("another user's", LocalSocket { uid: honest.uid + 1, ..honest }),
-        ("hangs up", on_socket(|_socket| async {})),
+        ("unbound name", LocalSocket { name: b"none".as_slice().into(), ..honest.clone() }),
+        ("empty name", LocalSocket { name: Bytes::new(), ..honest.clone() }),
+        ("name too long", LocalSocket { name: vec![1; 500].into(), ..honest.clone() }),
+        ("wrong user", LocalSocket { uid: honest.uid + 1, ..honest }),
+        ("disconnects", on_socket(|_socket| async {})),
         (
-            "says nothing",
+            "never responds",
             on_socket(|socket| async {
                 std::future::pending::<()>().await;
                 drop(socket)
             }),
         ),
         (
-            "another datanode's",
+            "wrong datanode",
             on_socket(|socket| async move {
                 let _memory = local::accept(&socket).await.unwrap();
-                pretend(socket, hello([8; 16], None), |_| panic!("nobody should ask here")).await;
+                pretend(socket, hello([8; 16], None), |_| panic!("unexpected request")).await;
             }),
         ),
     ];
@@ -140,10 +140,10 @@ async fn whatever_is_wrong_on_the_way_past_the_network_tcp_serves() {
 async fn a_datanode_that_names_memory_which_was_not_lent_is_given_up() {
     for (what, place) in [
         ("not lent", encode_place(5, 10)),
-        ("no slot", encode_place(200, 10)),
+        ("slot out of range", encode_place(200, 10)),
         ("longer than a slot", encode_place(0, SLOT_BYTES + 1)),
-        ("no place", Bytes::from_static(b"abc")),
-        ("nothing", Bytes::new()),
+        ("malformed", Bytes::from_static(b"abc")),
+        ("empty", Bytes::new()),
     ] {
         let local = on_socket(move |socket| {
             let place = place.clone();
@@ -169,7 +169,7 @@ async fn a_datanode_that_names_memory_which_was_not_lent_is_given_up() {
     }
 }
 
-/// Gives what is asked for in pieces of a slot, each full of its number.
+/// Serves reads in slot-sized chunks, each filled with its own index.
 struct Pieces;
 
 impl DataHandler for Pieces {
@@ -227,7 +227,7 @@ async fn a_reader_that_keeps_everything_gets_the_rest_over_the_socket() {
     }
 }
 
-/// A connection that greeted; with it, what the datanode said of its socket.
+/// Performs the handshake. Returns the connection and the local socket that the datanode advertised.
 async fn greet<S: AsyncRead + AsyncWrite + Unpin>(socket: S) -> (Io<S>, Option<LocalSocket>) {
     let mut io = Io::new(socket);
     send(&mut io, encode_head(Kind::Hello, true, 0, &hello(DATANODE, None), 0).unwrap(), Bytes::new()).await;
@@ -239,14 +239,14 @@ async fn greet<S: AsyncRead + AsyncWrite + Unpin>(socket: S) -> (Io<S>, Option<L
 async fn a_client_that_lends_what_it_cannot_harms_itself_only() {
     let (target, _shutdown) = datanode().await;
     let (mut tcp, local) = greet(TcpStream::connect(("127.0.0.1", target.port)).await.unwrap()).await;
-    let local = local.expect("we are on its host");
+    let local = local.expect("the datanode is on the same host");
     let lend = |call: u64, slots: &'static [u8]| {
         let request = read(0, SLOT_BYTES);
         (encode_shared_head(Kind::Request, true, call, &request, slots.len()).unwrap(), Bytes::from_static(slots))
     };
     let (head, slots) = lend(1, &[0]);
     send(&mut tcp, head, slots).await;
-    assert!(tcp.read_frame().await.is_err(), "memory over TCP");
+    assert!(tcp.read_frame().await.is_err(), "slots cannot be lent over TCP");
     for slots in [&[0, 0][..], &[64], &[255, 1]] {
         let (mut io, _) = greet(local::connect(&local, true).await.unwrap().0).await;
         let (head, slots) = lend(1, slots);
@@ -256,15 +256,15 @@ async fn a_client_that_lends_what_it_cannot_harms_itself_only() {
     let (mut io, _) = greet(local::connect(&local, false).await.unwrap().0).await;
     let (head, slots) = lend(1, &[0]);
     send(&mut io, head, slots).await;
-    assert!(io.read_frame().await.is_err(), "none was handed over");
+    assert!(io.read_frame().await.is_err(), "no shared memory was sent");
 
-    // A file that could be cut under the datanode.
+    // An unsealed file could be truncated while the datanode has it mapped.
     let file = rustix::fs::memfd_create("test", MemfdFlags::CLOEXEC).unwrap();
     rustix::fs::ftruncate(&file, 64 * SLOT_BYTES as u64).unwrap();
     refused(&local, &file).await;
     refused(&local, &std::fs::File::open("/dev/zero").unwrap().into()).await;
 
-    // The client is gone while the datanode writes to its memory.
+    // The client disconnects while the datanode writes to its memory.
     for _ in 0..10 {
         let (socket, memory) = local::connect(&local, true).await.unwrap();
         let (mut io, _) = greet(socket).await;
@@ -276,7 +276,7 @@ async fn a_client_that_lends_what_it_cannot_harms_itself_only() {
     let client = client();
     let connection = client.connection(&target, Lane::Bulk, soon()).await.unwrap();
     let mut stream = connection.stream(&read(7, SLOT_BYTES), Bytes::new(), SLOT_BYTES, soon()).await.unwrap();
-    assert_eq!(stream.next().await.unwrap().unwrap().1[..3], [7; 3], "others are served");
+    assert_eq!(stream.next().await.unwrap().unwrap().1[..3], [7; 3], "other clients are still served");
 }
 
 async fn refused(local: &LocalSocket, file: &OwnedFd) {

@@ -1,25 +1,30 @@
-//! Memory that a client shares with a datanode on its own host: the disk puts there what the client reads, and no processor copies it.
+//! Memory that a client shares with a datanode on the same host. The disk writes read data directly into it, so the CPU
+//! never copies the data.
 //!
 //! ```text
-//!  client: makes the memory (a memfd) ── descriptor, once ──▶ datanode maps it too
-//!          lends free slots with a read ── their numbers ───▶ reads from the disk into them
-//!          slots as `Bytes`, free again when dropped ◀─────── which slot, how many bytes
+//!  client: creates the memory (a memfd) ── descriptor, once ──▶ datanode maps it too
+//!          lends free slots with a read ── slot numbers ──────▶ reads from the disk into them
+//!          slots as `Bytes`, free again when dropped ◀───────── slot number and length
 //! ```
 //!
-//! The memory is the client's: what it does with it, or fails to give back, is missing to nobody else, and it ends with the last `Bytes` of it.
+//! The memory belongs to the client. A client that misuses it or never frees its slots affects no other client. The
+//! memory is released when the last `Bytes` that points into it is dropped.
 //!
-//! It is made of transparent huge pages where the system has some: a slot is then one piece to pin and one segment for the disk, and not 256.
+//! It consists of transparent huge pages if the system provides them. A slot is then one page to pin and one I/O
+//! segment for the disk, instead of 256.
 //!
 //! # Why the unsafe code is sound
-//! - A mapping lives as long as a [`Slot`] of it, and a slot has one owner in a process ([`Memory::taken`]): so there is one reference to
-//!   its bytes, or several shared ones.
-//! - No access ends in SIGBUS: the file can never shrink ([`Memory::attach`] wants the seal that says so) and is not of hugetlbfs.
-//! - The other process can write at any time, which the compiler does not know. A datanode never looks at what is in a slot, it only has
-//!   the disk write there; every byte is a valid `u8`. A client looks only after the answer, when an honest datanode is done with the slot. A
-//!   dishonest one could change bytes that were verified: the client lets nobody but the datanode's own user map its memory
-//!   (`local.rs`), and whoever is that user can hand it false bytes with right checksums anyway.
+//! - A mapping lives as long as any of its [`Slot`]s, and a slot has a single owner within a process
+//!   ([`SharedMemory::taken`]). Its bytes therefore have either one mutable reference or only shared ones.
+//! - No access can raise SIGBUS, because the file can never shrink ([`SharedMemory::attach`] requires that seal) and is
+//!   not on hugetlbfs.
+//! - The other process can write at any time, which the compiler does not know. A datanode never inspects a slot's
+//!   contents. It only lets the disk write there, and every byte is a valid `u8`. A client reads a slot only after the
+//!   response, when an honest datanode has finished with it. A dishonest datanode could change bytes after they were
+//!   verified. But the client shares its memory only with the datanode's own user (see `local.rs`), and that user could
+//!   send false data with matching checksums anyway.
 
-#![expect(unsafe_code, reason = "memory of two processes can be had from the system only")]
+#![expect(unsafe_code, reason = "sharing memory between processes requires mmap and raw pointers")]
 
 use std::ffi::c_void;
 use std::io;
@@ -34,72 +39,74 @@ use rustix::fs::{MemfdFlags, SealFlags};
 use rustix::io::Errno;
 use rustix::mm::{Advice, MapFlags, ProtFlags};
 
-/// Bytes of a slot: what one answer of a datanode carries at most, on whole pages.
+/// The size of a slot in bytes. It is the maximum payload of one datanode response and a multiple of the page size.
 pub(crate) const SLOT_BYTES: usize = 1 << 20;
-/// LIMIT: slots of a connection. What is read while none is free comes over the socket.
+/// LIMIT: the number of slots per connection. While no slot is free, read data arrives over the socket.
 const SLOTS: usize = u64::BITS as usize;
 const MEMORY_BYTES: usize = SLOTS * SLOT_BYTES;
-/// A transparent huge page, where ordinary ones have 4 KiB.
+/// The size of a transparent huge page on a system with 4 KiB base pages.
 const HUGE_BYTES: usize = 2 << 20;
-/// madvise(2), since Linux 6.1: make huge pages of a range now.
+/// The madvise(2) advice that converts a range to huge pages immediately. Available since Linux 6.1.
 const MADV_COLLAPSE: i32 = 25;
-/// File system type of ordinary memfds (statfs(2)).
+/// The statfs(2) file system type of ordinary memfds.
 const TMPFS_MAGIC: u64 = 0x0102_1994;
 
-/// A mapping of the memory of one connection, at either end.
+/// A mapping of one connection's shared memory, in either the client or the datanode.
 pub(crate) struct Memory {
     start: NonNull<u8>,
-    /// A bit for each slot that has an owner in this process.
+    /// A bitmap of the slots that have an owner in this process.
     taken: AtomicU64,
     populated: Mutex<Populated>,
 }
 
-/// How far the memory has its pages.
+/// How much of the memory is backed by pages.
 #[derive(Default)]
 struct Populated {
     bytes: usize,
-    /// The system refused a huge page. It is not asked again, since it may search long before it does.
+    /// Whether the kernel has refused a huge page. The request is not repeated, because it can take long to fail.
     stays_small: bool,
 }
 
-// SAFETY: the mapping belongs to no thread; who may use which bytes is decided by atomic operations on `taken`.
+// SAFETY: the mapping is not tied to a thread, and atomic operations on `taken` give each slot a single owner.
 unsafe impl Send for Memory {}
 // SAFETY: as above.
 unsafe impl Sync for Memory {}
 
-/// A slot that this process has taken; free again when dropped.
+/// A slot that this process owns. Dropping it frees the slot.
 pub(crate) struct Slot {
     memory: Arc<Memory>,
     number: u8,
 }
 
-/// Bytes at the begin of a slot, which nobody writes any more.
+/// The first `length` bytes of a slot to which the datanode has finished writing.
 struct Filled {
     slot: Slot,
     length: usize,
 }
 
-/// What an answer has in place of its payload: the slot's number and, big-endian, how many bytes from its begin on are the payload.
+/// Encodes the reference that replaces a response's payload: the slot number, then the big-endian length of the data at
+/// the start of that slot.
 pub(crate) fn encode_place(number: u8, length: usize) -> Bytes {
     let [a, b, c, d] = u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes();
     Bytes::copy_from_slice(&[number, a, b, c, d])
 }
 
-/// Reads what [`encode_place`] wrote.
+/// Decodes the slot number and length that [`encode_slot_ref`] wrote.
 pub(crate) fn decode_place(bytes: &[u8]) -> Option<(u8, usize)> {
     let [number, a, b, c, d] = *bytes else { return None };
     Some((number, u32::from_be_bytes([a, b, c, d]) as usize))
 }
 
 impl Memory {
-    /// Makes memory, and the descriptor by which another process can map it. It takes space only as slots are used.
+    /// Creates the memory and a file descriptor with which another process can map it. Pages are allocated only as
+    /// slots are used.
     ///
     /// # Errors
-    /// Those of the system; old ones know no memfds, strict ones allow none.
+    /// Fails if a system call fails, for example because the kernel is too old for memfds or a sandbox forbids them.
     pub fn create() -> io::Result<(Arc<Self>, OwnedFd)> {
         let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
         let file = match rustix::fs::memfd_create("ozone-reads", flags | MemfdFlags::NOEXEC_SEAL) {
-            // Linux before 6.3 does not know that flag.
+            // Linux before 6.3 does not support `NOEXEC_SEAL`.
             Err(Errno::INVAL) => rustix::fs::memfd_create("ozone-reads", flags)?,
             made => made?,
         };
@@ -108,17 +115,19 @@ impl Memory {
         Ok((Arc::new(Self::map(&file)?), file))
     }
 
-    /// Maps memory that another process made.
+    /// Maps memory that another process created.
     ///
     /// # Errors
-    /// `InvalidInput` where it is not as [`Memory::create`] makes it; those of the system.
+    /// `InvalidInput` if the file is not of the kind that [`SharedMemory::create`] creates, or the error of a failed
+    /// system call.
     pub fn attach(file: &OwnedFd) -> io::Result<Arc<Self>> {
-        // Whoever could cut the file could kill us at the next access. Only memfds can have that seal; pages of those of hugetlbfs may be missing.
+        // A peer that can truncate the file could kill this process with SIGBUS, so require the shrink seal, which only
+        // memfds can have. Reject hugetlbfs too, because its pages may be unavailable.
         let seals = rustix::fs::fcntl_get_seals(file)?;
         let length = rustix::fs::fstat(file)?.st_size;
         let is_ordinary = rustix::fs::fstatfs(file)?.f_type as u64 == TMPFS_MAGIC;
         if !seals.contains(SealFlags::SHRINK) || !is_ordinary || length != MEMORY_BYTES as i64 {
-            let text = format!("a descriptor of {length} bytes with {seals:?} is no memory to share");
+            let text = format!("invalid shared memory: the file has {length} bytes and the seals {seals:?}");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
         }
         Ok(Arc::new(Self::map(file)?))
@@ -126,13 +135,14 @@ impl Memory {
 
     fn map(file: &impl AsFd) -> io::Result<Self> {
         let (wished, protection) = (free_huge_pages()?, ProtFlags::READ | ProtFlags::WRITE);
-        // SAFETY: a new mapping, where the system finds room, hurts no other.
+        // SAFETY: without `MAP_FIXED`, the kernel chooses a free range, so no existing mapping is affected.
         let start = unsafe { rustix::mm::mmap(wished, MEMORY_BYTES, protection, MapFlags::SHARED, file, 0)? };
         let start = NonNull::new(start.cast()).ok_or_else(|| io::Error::other("memory mapped at address 0"))?;
         Ok(Self { start, taken: AtomicU64::new(0), populated: Mutex::default() })
     }
 
-    /// Takes a free slot, for a client to lend. Low ones come first, so that no more of them take space than are used at a time.
+    /// Takes a free slot for the client to lend. The lowest slot is chosen, so that pages are allocated only for as
+    /// many slots as are in use at once.
     pub fn take_any(self: &Arc<Self>) -> Option<Slot> {
         let first_free = |taken: u64| (taken != u64::MAX).then(|| taken | (taken + 1));
         let before = self.taken.fetch_update(Ordering::Acquire, Ordering::Relaxed, first_free).ok()?;
@@ -140,15 +150,17 @@ impl Memory {
         self.populate((usize::from(slot.number) + 1) * SLOT_BYTES).then_some(slot)
     }
 
-    /// Gives the first `bytes` their pages, where they have none yet: the memory is the client's, so it is the client that it is charged to.
+    /// Allocates any missing pages of the first `bytes` bytes. The client does this so that the memory is charged to it
+    /// rather than to the datanode.
     fn populate(&self, bytes: usize) -> bool {
         let mut populated = self.populated.lock();
         while populated.bytes < bytes.min(MEMORY_BYTES) {
-            // SAFETY: both are multiples of HUGE_BYTES, so that many from here on are within the mapping.
+            // SAFETY: `populated.bytes` is below `MEMORY_BYTES` and both are multiples of `HUGE_PAGE_BYTES`, so a whole
+            // huge page from this offset is within the mapping.
             let at = unsafe { self.start.add(populated.bytes) }.as_ptr().cast();
-            // SAFETY: the range is mapped; the advice changes no byte.
+            // SAFETY: the range is mapped, and the advice does not change its contents.
             let advised = unsafe { rustix::mm::madvise(at, HUGE_BYTES, Advice::LinuxPopulateWrite) };
-            // Linux before 5.14 does not know the advice: pages come as they are used.
+            // Linux before 5.14 does not support this advice. Pages are then allocated on first use.
             if !matches!(advised, Ok(()) | Err(Errno::INVAL)) {
                 return false;
             }
@@ -161,7 +173,8 @@ impl Memory {
         true
     }
 
-    /// Takes the slot that the other process names; `None` where there is none such, or it is in use here.
+    /// Takes the slot that the other process named. Returns `None` if the number is out of range or the slot is already
+    /// in use in this process.
     pub fn take(self: &Arc<Self>, number: u8) -> Option<Slot> {
         let bit = 1_u64.checked_shl(u32::from(number))?;
         let is_free = self.taken.fetch_or(bit, Ordering::Acquire) & bit == 0;
@@ -169,43 +182,46 @@ impl Memory {
     }
 }
 
-/// An address at a huge page from which the memory fits. Where another thread takes it first, the memory lies elsewhere, and keeps small pages.
+/// Returns a free address range for the memory that is aligned to a huge page. If another thread maps the range first,
+/// the memory is placed elsewhere and uses small pages.
 fn free_huge_pages() -> io::Result<*mut c_void> {
     let (anywhere, bytes) = (std::ptr::null_mut(), MEMORY_BYTES + HUGE_BYTES);
-    // SAFETY: a new mapping, where the system finds room, hurts no other.
+    // SAFETY: without `MAP_FIXED`, the kernel chooses a free range, so no existing mapping is affected.
     let free = unsafe { rustix::mm::mmap_anonymous(anywhere, bytes, ProtFlags::empty(), MapFlags::PRIVATE)? };
-    // SAFETY: it was just made, and nobody uses it.
+    // SAFETY: the mapping was just created, and nothing refers to it.
     unsafe { rustix::mm::munmap(free, bytes)? };
     Ok(free.map_addr(|address| address.next_multiple_of(HUGE_BYTES)))
 }
 
 impl Drop for Memory {
     fn drop(&mut self) {
-        // SAFETY: `map` made the mapping, and no slot of it is left: each holds the memory.
+        // SAFETY: `map` created the mapping, and no slot remains, because each slot holds an `Arc` of the memory.
         if let Err(error) = unsafe { rustix::mm::munmap(self.start.as_ptr().cast::<c_void>(), MEMORY_BYTES) } {
-            tracing::warn!(%error, "shared memory stays mapped");
+            tracing::warn!(%error, "failed to unmap shared memory");
         }
     }
 }
 
 impl Slot {
-    /// Its number on both sides.
+    /// Returns the slot's number, which is the same in both processes.
     pub fn number(&self) -> u8 {
         self.number
     }
 
     fn bytes(&self) -> NonNull<u8> {
-        // SAFETY: `take` and `take_any` give numbers below SLOTS only, so this is within the mapping.
+        // SAFETY: `take` and `take_any` return only numbers below `SLOTS`, so the offset is within the mapping.
         unsafe { self.memory.start.add(usize::from(self.number) * SLOT_BYTES) }
     }
 
-    /// For a datanode: memory to read into. What is there already is the client's business and means nothing.
+    /// Returns the buffer into which a datanode reads. Its existing contents come from the client and must be ignored.
     pub fn as_mut(&mut self) -> &mut [u8] {
-        // SAFETY: SLOT_BYTES from `bytes` on are mapped while the slot lives, and it is the only owner; see the module.
+        // SAFETY: the slot's `SLOT_BYTES` bytes stay mapped while it lives, and it is their only owner. See the module
+        // documentation.
         unsafe { std::slice::from_raw_parts_mut(self.bytes().as_ptr(), SLOT_BYTES) }
     }
 
-    /// For a client: the first `length` bytes, once the datanode said that they are there. `None` where a slot has not so many.
+    /// Returns the first `length` bytes to the client. Call this only after the datanode has reported that it wrote
+    /// them. Returns `None` if `length` exceeds the slot size.
     pub fn freeze(self, length: usize) -> Option<Bytes> {
         (length <= SLOT_BYTES).then(|| Bytes::from_owner(Filled { slot: self, length }))
     }
@@ -219,7 +235,8 @@ impl Drop for Slot {
 
 impl AsRef<[u8]> for Filled {
     fn as_ref(&self) -> &[u8] {
-        // SAFETY: `length` is at most SLOT_BYTES, which are mapped while the slot lives; nobody has it mutably, as it is owned here.
+        // SAFETY: `length` is at most `SLOT_BYTES`, which stay mapped while the slot lives. No mutable reference
+        // exists, because `self` owns the slot.
         unsafe { std::slice::from_raw_parts(self.slot.bytes().as_ptr(), self.length) }
     }
 }
@@ -241,7 +258,7 @@ mod tests {
         for slot in slots {
             let number = slot.number();
             let mut lent = datanode.take(number).unwrap();
-            assert!(datanode.take(number).is_none(), "in use");
+            assert!(datanode.take(number).is_none(), "the slot is in use");
             lent.as_mut()[..5].copy_from_slice(&[number; 5]);
             drop(lent);
             kept.push(slot.freeze(5).unwrap());
@@ -249,7 +266,7 @@ mod tests {
         assert!(kept.iter().enumerate().all(|(number, bytes)| bytes[..] == [number as u8; 5]));
         assert!(client.take_any().is_none() && datanode.take(SLOTS as u8).is_none());
         let part = kept.remove(7).slice(1..2);
-        assert!(client.take_any().is_none(), "a part of it is still held");
+        assert!(client.take_any().is_none(), "a slice of the slot is still alive");
         drop(part);
         assert_eq!(client.take_any().unwrap().number(), 7);
         assert!(client.take_any().unwrap().freeze(SLOT_BYTES + 1).is_none());
@@ -281,7 +298,8 @@ mod tests {
         ] {
             assert!(Memory::attach(&file).is_err(), "{file:?}");
         }
-        // Sealed against writing too, it cannot be mapped; that is an error, not a crash later.
+        // A file that is also sealed against writes cannot be mapped. That must be an error now rather than a crash
+        // later.
         assert!(Memory::attach(&make(sealing, MEMORY_BYTES, SealFlags::SHRINK | SealFlags::WRITE)).is_err());
     }
 }

@@ -1,22 +1,22 @@
-//! What a frame carries besides its head.
+//! The payload of a frame, which follows its prefix and header.
 
 use bytes::{Bytes, BytesMut};
 
-/// Pieces of less than this are copied together with their neighbours, so that there are few: a slice more costs the kernel as much as a
-/// copy of some KiB.
+/// Buffers smaller than this are merged with their neighbors, because an extra slice costs the kernel as much as
+/// copying a few KiB.
 const UNCOPIED_MIN: usize = 32 << 10;
 
-/// Bytes in pieces, which go out one after another. Large ones are never copied.
+/// A sequence of buffers that are sent one after another. Large buffers are never copied.
 #[derive(Clone, Default, Debug)]
 pub struct Payload {
     pieces: Vec<Bytes>,
-    /// Small pieces behind the others.
+    /// The merged small buffers that follow `buffers`.
     small: BytesMut,
     length: usize,
 }
 
 impl Payload {
-    /// Adds bytes at the end.
+    /// Appends bytes to the payload.
     pub fn push(&mut self, bytes: Bytes) {
         self.length += bytes.len();
         if bytes.len() < UNCOPIED_MIN {
@@ -32,28 +32,28 @@ impl Payload {
         }
     }
 
-    /// Bytes of all pieces.
+    /// Returns the total length in bytes.
     pub fn len(&self) -> usize {
         self.length
     }
 
-    /// Whether there are none.
+    /// Returns whether the payload is empty.
     pub fn is_empty(&self) -> bool {
         self.length == 0
     }
 
-    /// The bytes in order.
+    /// Returns the payload's slices in order.
     pub fn slices(&self) -> impl Iterator<Item = &[u8]> {
         self.pieces.iter().map(|piece| &piece[..]).chain((!self.small.is_empty()).then_some(&self.small[..]))
     }
 
-    /// The pieces in order, none of them empty.
+    /// Returns the buffers in order. None of them is empty.
     pub fn into_pieces(mut self) -> Vec<Bytes> {
         self.close_small();
         self.pieces
     }
 
-    /// All bytes in one piece; copied where there are several.
+    /// Returns the payload as one buffer, which requires a copy if it consists of several.
     pub fn into_bytes(self) -> Bytes {
         let length = self.length;
         let mut pieces = self.into_pieces();
@@ -67,7 +67,7 @@ impl Payload {
 }
 
 impl From<Bytes> for Payload {
-    /// One piece, uncopied.
+    /// Wraps a single buffer without copying it.
     fn from(bytes: Bytes) -> Self {
         let length = bytes.len();
         Self { pieces: if length == 0 { Vec::new() } else { vec![bytes] }, small: BytesMut::new(), length }

@@ -1,4 +1,4 @@
-//! The serving end of the block transport: accepts connections, hands requests to the datanode, sends its answers.
+//! The server of the block transport: accepts connections, passes requests to the datanode and sends its responses.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -26,36 +26,38 @@ use super::memory::{Memory, Slot, encode_place};
 use crate::VERSION;
 use crate::frame::{Frame, Kind, encode_head, encode_shared_head};
 
-/// How long a connection may take to greet.
+/// How long a new connection may take to complete its handshake.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long requests being handled may go on after shutdown was asked for.
+/// How long requests in progress may continue after a shutdown was requested.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// What a request counts for besides its payload, bytes.
+/// The cost of each request in addition to its payload, in bytes.
 const REQUEST_COST: usize = 1024;
-/// Requests taken before answers get their turn.
+/// The maximum number of requests that are read before queued responses are written.
 const FRAMES_IN_A_ROW: usize = 64;
 
-/// How the block transport is served.
+/// The configuration of the block transport's server.
 #[derive(Clone, Debug)]
 pub struct DataServerConfig {
-    /// Clients that name another cluster are refused.
+    /// The cluster's ID. Clients that name another cluster are rejected.
     pub cluster: ClusterId,
-    /// Clients that mean another datanode are refused.
+    /// This datanode's ID. Clients that expect another datanode are rejected.
     pub datanode: DatanodeId,
-    /// Connections; more are closed at once.
+    /// The maximum number of connections. Further connections are closed immediately.
     pub connections_max: usize,
-    /// Bytes of requests of one connection being handled; beyond, it is not read (back pressure).
+    /// The maximum number of request bytes being handled per connection. At this limit, the server stops reading the
+    /// connection (back pressure).
     pub handling_bytes_max: usize,
-    /// Bytes of answers queued on one connection from which on [`Responder::room`] waits.
+    /// The number of queued response bytes per connection above which [`Responder::wait_for_capacity`] waits.
     pub queued_bytes_max: usize,
     /// A connection that carries no request for one to two times this long is closed.
     pub idle_timeout: Duration,
-    /// Whether clients on this host are shown the way past the network.
+    /// Whether to offer the Unix socket and shared memory to clients on this host.
     pub local: bool,
 }
 
 impl DataServerConfig {
-    /// The defaults: 16,384 connections, 32 MiB handled and 8 MiB queued per connection, one idle hour.
+    /// Returns the default configuration: 16,384 connections, 32 MiB being handled and 8 MiB queued per connection, and
+    /// an idle timeout of one hour.
     pub fn new(cluster: ClusterId, datanode: DatanodeId) -> Self {
         Self {
             cluster,
@@ -69,25 +71,25 @@ impl DataServerConfig {
     }
 }
 
-/// Who is at the other end of a connection.
+/// Describes the client of a connection.
 #[derive(Clone, Debug)]
 pub struct PeerInfo {
-    /// Number of the connection, never used twice by a server.
+    /// The connection's ID, which a server never reuses.
     pub connection: u64,
-    /// One incarnation of the client.
+    /// The ID of the client process, which changes at every restart.
     pub client: ClientId,
-    /// Where it comes from.
+    /// Where the connection comes from.
     pub origin: Origin,
 }
 
 /// Where a connection comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Origin {
-    /// Over TCP.
+    /// A TCP connection from this address.
     Network(SocketAddr),
-    /// A process on this host.
+    /// A Unix socket connection from a process on this host.
     Local {
-        /// The user that it runs as.
+        /// The user ID of that process.
         uid: u32,
     },
 }
@@ -96,17 +98,17 @@ impl std::fmt::Display for Origin {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Network(address) => address.fmt(f),
-            Self::Local { uid } => write!(f, "user {uid} of this host"),
+            Self::Local { uid } => write!(f, "local user {uid}"),
         }
     }
 }
 
-/// What a datanode does with requests.
+/// The datanode's handler for block transport requests.
 pub trait DataHandler: Send + Sync + 'static {
-    /// State of one connection (its open blocks); dropped after [`DataHandler::close`].
+    /// The state of one connection, such as its open blocks. It is passed to [`DataHandler::close`] at the end.
     type Connection: Send + 'static;
 
-    /// A client that greeted sends its first request.
+    /// Creates the connection's state. Called when a client sends its first request after the handshake.
     fn open(&self, peer: PeerInfo) -> Self::Connection;
 
     /// Returns `Pending` while the connection must not be read (back pressure), and wakes the task afterwards.
@@ -114,47 +116,49 @@ pub trait DataHandler: Send + Sync + 'static {
         Poll::Ready(())
     }
 
-    /// Takes one request; requests of a connection come in order, one at a time. Must not block: work that may is handed
-    /// to other threads together with `reply`.
+    /// Handles one request. The requests of a connection are passed in order, one at a time. This method must not
+    /// block, so it must hand blocking work to another thread together with `reply`.
     fn handle(&self, connection: &mut Self::Connection, request: Request, payload: Bytes, reply: Responder);
 
-    /// The connection is gone. Responders of it may still be around; what they send is discarded.
+    /// Called when the connection has closed. Its responders may still exist, but their responses are discarded.
     fn close(&self, connection: Self::Connection);
 }
 
-/// Answers one request, from any thread. Dropped without [`Responder::finish`], it answers `Internal`.
+/// Sends the responses to one request, from any thread. If it is dropped without [`Responder::finish`], it responds
+/// with an `Internal` error.
 pub struct Responder {
     outbox: Arc<Outbox>,
     call: u64,
     cost: usize,
     finished: bool,
-    /// Memory that the client lent, last one first.
+    /// The shared memory slots that the client lent, in reverse order.
     lent: Vec<Slot>,
 }
 
 impl Responder {
-    /// Memory of the client's for the payload of the next answer, which then needs not be sent: 1 MiB that begins at a page. `None` where it
-    /// lent none, or no more. Whatever is written there the client can see.
+    /// Returns a page-aligned 1 MiB buffer of the client's shared memory for the next response's payload, which then
+    /// need not be sent over the socket. Returns `None` if no lent slot remains. The client can see everything that is
+    /// written to the buffer.
     pub fn lent(&mut self) -> Option<&mut [u8]> {
         self.lent.last_mut().map(Slot::as_mut)
     }
 
-    /// Sends an answer after which more follow. Its payload may lie in what [`Responder::lent`] gave.
+    /// Sends a response that is not the last. Its payload may be in the buffer from [`Responder::shared_buffer`].
     pub fn send(&mut self, response: &Response, payload: impl Into<Placed>) {
         self.push(response, payload.into(), false);
     }
 
-    /// Sends the last answer, else as [`Responder::send`].
+    /// Sends the last response. See [`Responder::send`].
     pub fn finish(mut self, response: &Response, payload: impl Into<Placed>) {
         self.push(response, payload.into(), true);
     }
 
-    /// Sends an error as the last answer.
+    /// Sends an error as the last response.
     pub fn fail(self, error: Error) {
         self.finish(&Response { error: Some(error.into()), op: None }, Bytes::new());
     }
 
-    /// Ends with success or an error, without payload.
+    /// Sends a result as the last response, without a payload.
     pub fn answer(self, outcome: Result<Response, Error>) {
         match outcome {
             Ok(response) => self.finish(&response, Bytes::new()),
@@ -166,12 +170,12 @@ impl Responder {
         let (payload, shared) = match payload {
             Placed::Own(bytes) => (bytes, false),
             Placed::Given(length) => {
-                let slot = self.lent.pop().expect("only what was lent can have been filled");
+                let slot = self.lent.pop().expect("a payload in shared memory requires a lent slot");
                 (encode_place(slot.number(), length), true)
             }
         };
         if last {
-            // ORDER: the client may lend them again as soon as it has this answer.
+            // ORDER: release the slots first, because the client may lend them again as soon as it has this response.
             self.lent.clear();
         }
         let encode = if shared { encode_shared_head } else { encode_head };
@@ -180,7 +184,7 @@ impl Responder {
             Err(error) => {
                 let refusal = Response { error: Some(Error::internal(error.to_string()).into()), op: None };
                 let head = encode_head(Kind::Response, true, self.call, &refusal, 0)
-                    .expect("an error of one line is within the limits");
+                    .expect("a one-line error fits in a frame");
                 (head, Bytes::new(), true)
             }
         };
@@ -189,7 +193,7 @@ impl Responder {
         }
         self.finished = last;
         let cost = if last { self.cost } else { 0 };
-        // A connection that is gone has nobody who waits for this.
+        // If the connection is closed, no client is waiting for this response.
         let _sent = self.outbox.push(head, payload, |state| {
             if last {
                 state.outstanding -= 1;
@@ -198,17 +202,18 @@ impl Responder {
         });
     }
 
-    /// Whether an answer may be queued without going over the connection's bound.
+    /// Returns whether the connection's write queue is within its limit.
     pub fn has_room(&self) -> bool {
         self.outbox.has_room()
     }
 
-    /// Waits for [`Responder::has_room`], or until the connection is gone. To be called between pieces of a long answer.
+    /// Waits until [`Responder::has_capacity`] is true or the connection is closed. Call this between the chunks of a
+    /// long response.
     pub async fn room(&self) {
         self.outbox.wait_for_room().await;
     }
 
-    /// Whether the connection is gone, so that work on the answer can stop.
+    /// Returns whether the connection is closed, in which case work on the response can stop.
     pub fn is_closed(&self) -> bool {
         self.outbox.is_closed()
     }
@@ -217,25 +222,26 @@ impl Responder {
 impl Drop for Responder {
     fn drop(&mut self) {
         if !self.finished {
-            let error = Error::internal("the datanode dropped the request");
+            let error = Error::internal("the datanode dropped the request without responding");
             self.push(&Response { error: Some(error.into()), op: None }, Bytes::new().into(), true);
         }
     }
 }
 
-/// A connection on which greetings were exchanged.
+/// A connection that has completed its handshake.
 struct Session<C> {
     peer: PeerInfo,
-    /// Shared with a client on this host.
+    /// The memory shared with the client, if it is on this host.
     memory: Option<Arc<Memory>>,
-    /// The handler's, since the first request. Many a client on this host greets over TCP only to be told of the other way.
+    /// The handler's state, which is created on the first request. Many local clients connect over TCP only to learn
+    /// the Unix socket's name, and never send a request.
     state: Option<C>,
 }
 
 struct Server<H> {
     config: DataServerConfig,
     handler: Arc<H>,
-    /// What clients on this host are told, where there is such a way.
+    /// The Unix socket that is advertised to clients on this host, if there is one.
     local: Option<LocalSocket>,
     shutdown: CancellationToken,
     next: AtomicU64,
@@ -245,8 +251,8 @@ struct Server<H> {
     refusal_lines: RateLimit,
 }
 
-/// Serves connections until `shutdown`, then lets requests in progress end, and returns when all connections are closed. Clients on this host
-/// find the way past the network by themselves.
+/// Serves connections until `shutdown` is cancelled, then lets the requests in progress finish and returns when all
+/// connections are closed. Clients on this host switch to the local transport automatically.
 pub async fn serve<H: DataHandler>(
     listener: TcpListener,
     config: DataServerConfig,
@@ -256,7 +262,7 @@ pub async fn serve<H: DataHandler>(
     let (doorstep, local) = match config.local.then(local::listen).transpose() {
         Ok(listening) => listening.unzip(),
         Err(error) => {
-            tracing::warn!(%error, "no Unix socket: clients on this host use TCP");
+            tracing::warn!(%error, "failed to listen on a Unix socket; clients on this host will use TCP");
             (None, None)
         }
     };
@@ -289,12 +295,12 @@ pub async fn serve<H: DataHandler>(
                 server.refused.increment(1);
                 if let Some(held_back) = server.refusal_lines.pass() {
                     let limit = server.config.connections_max;
-                    tracing::warn!(limit, held_back, "too many connections: one more is closed");
+                    tracing::warn!(limit, held_back, "closed a new data connection: too many are open");
                 }
             }
             Err(error) => {
-                // Out of file descriptors, mostly: accepting again at once would spin.
-                tracing::warn!(error = %error, "accept failed");
+                // The process is probably out of file descriptors, so an immediate retry would spin.
+                tracing::warn!(error = %error, "failed to accept a data connection");
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
@@ -309,7 +315,7 @@ enum Accepted {
     Local(UnixStream),
 }
 
-/// The next connection of either kind. cancel-safe.
+/// Accepts the next TCP or Unix socket connection. cancel-safe.
 async fn accept(network: &TcpListener, local: Option<&UnixListener>) -> std::io::Result<Accepted> {
     let from_host = async {
         match local {
@@ -326,13 +332,13 @@ async fn accept(network: &TcpListener, local: Option<&UnixListener>) -> std::io:
 impl<H: DataHandler> Server<H> {
     async fn from_network(self: Arc<Self>, socket: TcpStream, address: SocketAddr) {
         if let Err(error) = crate::socket::tune(&socket) {
-            tracing::debug!(peer = %address, error = %error, "a connection cannot be tuned");
+            tracing::debug!(peer = %address, error = %error, "failed to set the socket options");
         }
         self.connection(socket, Origin::Network(address), None).await;
     }
 
     async fn from_host(self: Arc<Self>, socket: UnixStream) {
-        // One that is not told is nobody's.
+        // If the peer's user is unknown, use an ID that belongs to no user.
         let origin = Origin::Local { uid: socket.peer_cred().map_or(u32::MAX, |peer| peer.uid()) };
         let handed_over = async { local::accept(&socket).await.map_err(IoError::from) };
         if let Some(memory) = self.first(origin, handed_over).await {
@@ -340,19 +346,20 @@ impl<H: DataHandler> Server<H> {
         }
     }
 
-    /// Waits for what a new connection has to begin with; `None` where it does not, and the connection is to be closed.
+    /// Runs one step of the handshake with a timeout. Returns `None` if the step fails or the server shuts down, in
+    /// which case the connection must be closed.
     async fn first<T>(&self, origin: Origin, begin: impl Future<Output = Result<T, IoError>>) -> Option<T> {
         let error = tokio::select! {
             begun = tokio::time::timeout(HELLO_TIMEOUT, begin) => match begun {
                 Ok(Ok(begun)) => return Some(begun),
                 Ok(Err(error)) => error,
-                Err(_) => IoError::Protocol("no greeting came".to_owned()),
+                Err(_) => IoError::Protocol("handshake timeout".to_owned()),
             },
             () = self.shutdown.cancelled() => return None,
         };
         self.refused.increment(1);
         if let Some(held_back) = self.refusal_lines.pass() {
-            tracing::warn!(peer = %origin, %error, held_back, "connection refused");
+            tracing::warn!(peer = %origin, %error, held_back, "connection refused: the handshake failed");
         }
         None
     }
@@ -380,7 +387,7 @@ impl<H: DataHandler> Server<H> {
         }
     }
 
-    /// Checks the client's greeting and answers it; a refusal is answered with an error first.
+    /// Verifies the client's `Hello` and responds to it. A rejected client is sent the error before this returns it.
     async fn greet<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         io: &mut Io<S>,
@@ -417,14 +424,17 @@ impl<H: DataHandler> Server<H> {
         {
             return Err(Error::new(
                 ErrorCode::Unauthenticated,
-                format!("this datanode belongs to cluster {}, the client to {theirs}", self.config.cluster),
+                format!(
+                    "this datanode belongs to cluster {}, but the client expects cluster {theirs}",
+                    self.config.cluster
+                ),
             ));
         }
         let meant = DatanodeId::from_slice(&hello.datanode)?;
         if meant != self.config.datanode {
             return Err(Error::new(
                 ErrorCode::Unavailable,
-                format!("this is datanode {}, not {meant}", self.config.datanode),
+                format!("this is datanode {}, but the client expects datanode {meant}", self.config.datanode),
             ));
         }
         ClientId::from_slice(&hello.client)
@@ -453,7 +463,7 @@ impl<H: DataHandler> Server<H> {
                 }
                 taken += 1;
                 if outbox.change(|state| state.handling) >= self.config.handling_bytes_max {
-                    // Answers wake this task, which then looks again.
+                    // A response wakes this task, which then checks the limit again.
                     reads = Reads::Full;
                     break;
                 }
@@ -476,12 +486,12 @@ impl<H: DataHandler> Server<H> {
                 Poll::Pending => false,
             };
             if reads == Reads::Full && outbox.change(|state| state.handling) < self.config.handling_bytes_max {
-                // Answered between the two looks, before the waker was in place.
+                // A response was sent between the two checks, before the waker was registered.
                 cx.waker().wake_by_ref();
             }
             while idle_check.as_mut().poll(cx).is_ready() {
                 if !std::mem::take(&mut was_used) {
-                    let text = format!("no request came for {:?}", self.config.idle_timeout);
+                    let text = format!("idle timeout: no request for {:?}", self.config.idle_timeout);
                     return Poll::Ready(Err(IoError::Protocol(text)));
                 }
                 idle_check.as_mut().reset(tokio::time::Instant::now() + self.config.idle_timeout);
@@ -504,11 +514,11 @@ impl<H: DataHandler> Server<H> {
         session: &mut Session<H::Connection>,
     ) -> Result<(), IoError> {
         if frame.kind != Kind::Request {
-            return Err(IoError::Protocol(format!("a client sent a frame of kind {:?}", frame.kind)));
+            return Err(IoError::Protocol(format!("expected a request, but got a frame of kind {:?}", frame.kind)));
         }
         self.requests.increment(1);
         let request = Request::decode(frame.header)
-            .map_err(|error| IoError::Protocol(format!("a request that does not decode: {error}")))?;
+            .map_err(|error| IoError::Protocol(format!("failed to decode a request: {error}")))?;
         let lent = if frame.shared {
             borrow(session.memory.as_ref(), &std::mem::take(&mut frame.payload))?
         } else {
@@ -526,17 +536,17 @@ impl<H: DataHandler> Server<H> {
     }
 }
 
-/// The slots that a request lends, last one first.
+/// Takes the slots that a request lends, in reverse order.
 fn borrow(memory: Option<&Arc<Memory>>, numbers: &[u8]) -> Result<Vec<Slot>, IoError> {
     let slots = memory.and_then(|memory| numbers.iter().rev().map(|number| memory.take(*number)).collect());
-    slots.ok_or_else(|| IoError::Protocol(format!("no such memory can be lent now: {numbers:?}")))
+    slots.ok_or_else(|| IoError::Protocol(format!("the shared memory slots {numbers:?} are invalid or in use")))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reads {
     Go,
-    /// Too many bytes are being handled.
+    /// Reading is paused because too many bytes are being handled.
     Full,
-    /// Shutting down.
+    /// Reading has stopped because the server is shutting down.
     Stopped,
 }

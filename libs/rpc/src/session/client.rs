@@ -1,11 +1,12 @@
-//! The calling end: one stream to the leader, which carries the calls of every task of the process.
+//! The client of a session: one stream to the leader, which carries the calls of all tasks in the process.
 //!
-//! Callers enter calls under a short lock; the request stream takes everything that waits into one batch when the
-//! connection polls it, and a driver task hands replies to their callers. The driver alone connects, follows leaders,
-//! backs off, and sends unanswered calls again under their old numbers.
+//! Callers queue their calls under a briefly held lock. When the connection polls the request stream, the stream sends
+//! the queued calls as one batch, and a driver task delivers the replies. Only the driver connects, follows leader
+//! hints, backs off and resends outstanding calls with their original sequence numbers.
 //!
-//! Where there are several members, one is given up sooner than where there is nobody else to ask, and a hint to one that just failed is not followed: during an
-//! election followers still name the leader that died.
+//! If the service has several members, the client gives up on an unresponsive one sooner than on a single server. It
+//! also ignores a hint to a member that has just failed, because followers still name the dead leader during an
+//! election.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -32,21 +33,23 @@ use super::client_state::{Pending, State};
 use super::hello::{Identity, check_answer, greet};
 use crate::{channel, status};
 
-/// Most leader hints followed in a row without a pause.
+/// The maximum number of consecutive leader hints that are followed without a backoff.
 const HOPS_MAX: usize = 3;
-/// How long calls of an expired session may still get their answers before they are given up.
+/// How long the calls of an expired session may wait for their replies before they fail.
 const EXPIRY_GRACE: Duration = Duration::from_secs(1);
 
-/// Tuning of a session's client; the defaults serve.
+/// Options of a session's client. The defaults suit most uses.
 #[derive(Clone, Debug)]
 pub struct SessionOptions {
-    /// For TCP and HTTP/2 to be up, and for the greeting to be answered. Of several members each is given a quarter of it first, then half, then all.
+    /// The timeout for establishing the connection and completing the handshake. With several members, each gets a
+    /// quarter of it in the first round, half in the second, and all of it afterwards.
     pub connect_timeout: Duration,
-    /// Shortest pause after every address failed. Pauses are about a quarter of the time that it lasts so far,
+    /// The minimum backoff after all addresses have failed. The backoff is about a quarter of the outage's duration so
+    /// far.
     pub backoff_min: Duration,
-    /// up to this.
+    /// The maximum backoff after all addresses have failed.
     pub backoff_max: Duration,
-    /// Calls in flight; more wait.
+    /// The maximum number of calls in flight. Further calls wait.
     pub calls_max: usize,
 }
 
@@ -61,18 +64,19 @@ impl Default for SessionOptions {
     }
 }
 
-/// What belongs to a call besides its request.
+/// The options of one call.
 #[derive(Clone, Debug)]
 pub struct CallOptions {
-    /// Until when an answer is of use.
+    /// The time after which the call fails if it has no reply.
     pub deadline: Instant,
-    /// For logs, from the gateway to the disk.
+    /// The ID that identifies the request in the logs of all roles.
     pub request_id: Arc<str>,
-    /// On whose behalf; `None` = the session's own user.
+    /// The user on whose behalf the call is made, or `None` for the session's own user.
     pub user: Option<Arc<str>>,
 }
 
-/// A session with a service that may have several members. Clones share it; the last one to go ends it.
+/// A session with a service that may have several members. Clones share the session, which ends when the last one is
+/// dropped.
 #[derive(Clone)]
 pub struct SessionClient {
     shared: Arc<Shared>,
@@ -87,21 +91,21 @@ struct Shared {
     options: SessionOptions,
     state: Mutex<State>,
     permits: Semaphore,
-    /// Calls wait and no stream carries them.
+    /// Notified when a call is queued while no stream is open.
     work: Notify,
-    /// The span of unanswered sequences shrank.
+    /// Notified when the span of outstanding sequence numbers shrinks below its limit.
     room: Notify,
 }
 
-/// Why a stream ended.
+/// The reason why a stream ended. `progress` is set if the server replied to any call before that.
 enum Ended {
-    /// The member does not lead; perhaps it knows who does. `progress`: it answered something first.
+    /// The member is not the leader. `leader` is the leader's address if the member knows it.
     Redirect { leader: Option<String>, progress: bool },
-    /// It could not be opened, or broke.
+    /// The stream could not be opened, or failed later.
     Failed { error: Error, progress: bool },
-    /// The server ended it or refused to go on, in order.
+    /// The server closed the stream cleanly or is shutting down.
     Closed { progress: bool },
-    /// The server has forgotten this client id.
+    /// The server has evicted this client ID's session.
     Expired,
 }
 
@@ -117,11 +121,11 @@ impl Ended {
 }
 
 impl SessionClient {
-    /// Makes a session with `service` (`om.Sessions`) whose members are at `addresses` (`host:port`). Connects on the
-    /// first call. Needs a tokio runtime.
+    /// Creates a session with `service`, such as `om.Sessions`, whose members are at `addresses` (`host:port`). The
+    /// connection is opened on the first call. Requires a tokio runtime.
     ///
     /// # Errors
-    /// `InvalidArgument` where there is no address or one is malformed.
+    /// `InvalidArgument` if `addresses` is empty or contains a malformed address.
     pub fn connect(
         service: &'static str,
         addresses: Vec<String>,
@@ -153,25 +157,28 @@ impl SessionClient {
         Ok(Self { shared, _driver: Arc::new(token.drop_guard()) })
     }
 
-    /// The client id calls go out under now; it changes only where the server let the session expire.
+    /// Returns the current client ID. It changes only if the server expires the session.
     pub fn client_id(&self) -> ClientId {
         self.shared.state.lock().client
     }
 
-    /// Carries out one call: retried under the same number over broken connections and changes of leader until the
-    /// deadline, with effect at most once.
+    /// Makes one call, which takes effect at most once. The call is retried with the same sequence number across
+    /// connection failures and leader changes until its deadline.
     ///
-    /// cancel-safe: dropping it gives the call up; it may or may not have its effect.
+    /// cancel-safe: dropping the future abandons the call, which may or may not take effect.
     ///
     /// # Errors
-    /// What the service answers. `DeadlineExceeded` where a sent call was not answered in time (it may have had its
-    /// effect), `Unavailable` where it could not even be sent; both name the addresses and the last failure.
+    /// - The service's error.
+    /// - `DeadlineExceeded` if the call was sent but got no reply in time. It may have taken effect.
+    /// - `Unavailable` if the call could not be sent in time.
+    ///
+    /// Both timeout errors name the addresses and the last failure.
     pub async fn call(&self, request: Bytes, options: &CallOptions) -> Result<Bytes, Error> {
         if request.len() > CALL_BYTES_MAX {
             return Err(Error::new(
                 ErrorCode::TooLarge,
                 format!(
-                    "{}: the request has {} bytes, the limit is {CALL_BYTES_MAX}",
+                    "{}: the request of {} bytes exceeds the maximum of {CALL_BYTES_MAX} bytes",
                     self.shared.service,
                     request.len()
                 ),
@@ -181,7 +188,8 @@ impl SessionClient {
         loop {
             let outcome = self.shared.call_once(request.clone(), options, started).await;
             match outcome {
-                // Refused as of an expired session and never carried before: without effect, so it may go out anew.
+                // The session expired and this was the call's only attempt, so it had no effect and can be retried in
+                // the new session.
                 Err(error)
                     if error.code == ErrorCode::SessionExpired
                         && error.retry == RetryClass::Same
@@ -192,7 +200,7 @@ impl SessionClient {
     }
 }
 
-/// Takes a call out of the state when its caller goes away.
+/// Removes a call from the state when its caller stops waiting.
 struct Waiting<'a> {
     shared: &'a Shared,
     sequence: u64,
@@ -210,11 +218,14 @@ impl Shared {
             Ok(permit) => permit,
             Err(_) => match timeout_at(options.deadline, self.permits.acquire()).await {
                 Ok(Ok(permit)) => permit,
-                Ok(Err(_)) => return Err(Error::new(ErrorCode::ShuttingDown, "the session was ended")),
+                Ok(Err(_)) => return Err(Error::new(ErrorCode::ShuttingDown, "the session was closed")),
                 Err(_) => {
                     return Err(Error::new(
                         ErrorCode::Overloaded,
-                        format!("{}: {} calls are in flight already", self.service, self.options.calls_max),
+                        format!(
+                            "{}: too many calls are in flight; the maximum is {}",
+                            self.service, self.options.calls_max
+                        ),
                     ));
                 }
             },
@@ -237,18 +248,18 @@ impl Shared {
             if timeout_at(options.deadline, room).await.is_err() {
                 return Err(Error::new(
                     ErrorCode::Overloaded,
-                    format!("{}: too many calls were begun since the oldest unanswered one", self.service),
+                    format!("{}: too many calls were started since the oldest outstanding call", self.service),
                 ));
             }
         };
         match timeout_at(options.deadline, &mut answer).await {
             Ok(Ok(outcome)) => outcome,
-            Ok(Err(_)) => Err(Error::new(ErrorCode::ShuttingDown, format!("{}: the session was ended", self.service))),
+            Ok(Err(_)) => Err(Error::new(ErrorCode::ShuttingDown, format!("{}: the session was closed", self.service))),
             Err(_) => Err(self.late(waiting.sequence, started)),
         }
     }
 
-    /// Enters a call, or gives it back where the span of unanswered sequences is at its limit.
+    /// Queues a call, or returns it if the span of outstanding sequence numbers is at its limit.
     fn enter(&self, pending: Pending) -> Result<u64, Pending> {
         let (sequence, writer) = {
             let mut state = self.state.lock();
@@ -265,7 +276,8 @@ impl Shared {
         Ok(sequence)
     }
 
-    /// LIMIT: the server keeps an answer for each sequence from the lowest unanswered one on.
+    /// LIMIT: the maximum span of outstanding calls, because the server stores a reply for every sequence number from
+    /// the lowest outstanding one on.
     fn span_max(&self) -> usize {
         (self.options.calls_max * 4).min(SESSION_SPAN_MAX)
     }
@@ -287,7 +299,7 @@ impl Shared {
         let last =
             self.state.lock().last_error.as_ref().map(|error| format!("; last failure: {error}")).unwrap_or_default();
         let message = format!(
-            "{} at {}: no answer within {:.1} s{last}",
+            "{} at {}: timeout after {:.1} s{last}",
             self.service,
             self.addresses.join(", "),
             started.elapsed().as_secs_f64(),
@@ -299,15 +311,16 @@ impl Shared {
         }
     }
 
-    /// Keeps a stream open while there is work; ends with the task.
+    /// Keeps a stream open while calls are outstanding. Runs until its task is cancelled.
     async fn drive(self: Arc<Self>) {
-        // Whom to ask without a hint. A hint does not move it, so that everybody has a turn however wrong hints are.
+        // The index of the address to try if there is no leader hint. Hints do not advance it, so every member is tried
+        // eventually even if the hints are wrong.
         let mut next = 0;
         let mut hint: Option<String> = None;
         let (mut hops, mut failures, mut refusals) = (0, 0_usize, 0_usize);
-        // Who could not be reached since everybody was asked last.
+        // The members that were unreachable in the current round.
         let mut gone: Vec<String> = Vec::new();
-        // Since when nobody answers.
+        // When the current outage began.
         let mut outage: Option<Instant> = None;
         loop {
             self.wait_for_work().await;
@@ -329,7 +342,7 @@ impl Shared {
                     continue;
                 }
                 Ended::Redirect { .. } => {
-                    let error = Error::new(ErrorCode::NotLeader, format!("{address} does not lead"));
+                    let error = Error::new(ErrorCode::NotLeader, format!("{address} is not the leader"));
                     self.state.lock().last_error = Some(error);
                     refusals = 0;
                 }
@@ -337,7 +350,8 @@ impl Shared {
                     tracing::debug!(service = self.service, address, error = %error, "session stream failed");
                     refusals = if error.retry == RetryClass::Never { refusals + 1 } else { 0 };
                     if refusals >= self.addresses.len() {
-                        // Every member refuses us for good: waiting for the deadlines would help nobody.
+                        // Every member has rejected this client permanently, so fail the calls without waiting for
+                        // their deadlines.
                         refusals = 0;
                         self.fail_all(&error);
                     }
@@ -345,11 +359,12 @@ impl Shared {
                     if progress && self.addresses.len() == 1 {
                         continue;
                     }
-                    // Of several members the others are asked first: most often a stream of a leader breaks because it died.
+                    // Try the other members first, because a stream to the leader usually fails because the leader has
+                    // died.
                     gone.push(address);
                 }
                 Ended::Closed { .. } => {
-                    let error = Error::new(ErrorCode::Unavailable, format!("{address} ended the session"));
+                    let error = Error::new(ErrorCode::Unavailable, format!("{address} closed the session"));
                     self.state.lock().last_error = Some(error);
                     refusals = 0;
                     gone.push(address);
@@ -357,7 +372,7 @@ impl Shared {
                 Ended::Expired => {
                     (hops, failures, refusals) = (0, 0, 0);
                     self.renew();
-                    // A server that refuses new sessions too must not be asked in a tight loop.
+                    // Back off, to avoid a tight loop with a server that rejects new sessions too.
                     tokio::time::sleep(self.pause(Duration::ZERO)).await;
                     continue;
                 }
@@ -383,15 +398,16 @@ impl Shared {
         }
     }
 
-    /// A pause after everybody was asked in vain for `outage`. In proportion to it: whoever comes back is found soon, as measured by how long it was away, and many
-    /// clients ask no more often than they must. Half of it is random.
+    /// Returns the backoff after all members have been failing for `outage`. It is proportional to the outage, so that
+    /// a recovery is noticed quickly relative to the downtime without many clients overloading the service. Half of the
+    /// backoff is random jitter.
     fn pause(&self, outage: Duration) -> Duration {
         let pause = (outage / 3).min(self.options.backoff_max).max(self.options.backoff_min);
         let half = pause / 2;
         half + Duration::from_micros(self.env.rng.below(half.as_micros() as u64 + 1))
     }
 
-    /// How long to wait for a member after `rounds` in which everybody was asked in vain.
+    /// Returns the connect timeout after `rounds` rounds in which all members failed.
     fn patience(&self, rounds: usize) -> Duration {
         match self.addresses.len() {
             1 => self.options.connect_timeout,
@@ -413,7 +429,7 @@ impl Shared {
         };
         let connected = match tokio::time::timeout(patience, opening).await {
             Ok(connected) => connected,
-            Err(_) => Err(with_server(Error::new(ErrorCode::Unavailable, "no answer to the greeting"))),
+            Err(_) => Err(with_server(Error::new(ErrorCode::Unavailable, "connection or handshake timeout"))),
         };
         let mut inbound = match connected {
             Ok(inbound) => inbound,
@@ -453,7 +469,7 @@ impl Shared {
                 check_answer(&hello, &answer, &self.identity, client, self.service, &self.env)?;
                 Ok(inbound)
             }
-            _ => Err(Error::new(ErrorCode::Unavailable, "the server did not greet")),
+            _ => Err(Error::new(ErrorCode::Unavailable, "the server sent no handshake response")),
         }
     }
 
@@ -491,7 +507,7 @@ impl Shared {
         }
     }
 
-    /// Hands answers to their callers. Calls that another member must answer stay, and those that go out again.
+    /// Delivers replies to their callers. A call stays outstanding if it must be sent to another member or retried.
     fn dispatch(self: &Arc<Self>, batch: ReplyBatch, progress: &mut bool) -> Dispatched {
         let mut answered = Vec::with_capacity(batch.replies.len());
         let mut again = Vec::new();
@@ -503,7 +519,7 @@ impl Shared {
                 let outcome = match reply.outcome {
                     Some(reply::Outcome::Response(response)) => Ok(response),
                     Some(reply::Outcome::Error(error)) => Err(Error::from(error)),
-                    None => Err(Error::internal(format!("{}: a reply without an outcome", self.service))),
+                    None => Err(Error::internal(format!("{}: received a reply without an outcome", self.service))),
                 };
                 match outcome {
                     Err(error) if error.code == ErrorCode::NotLeader => result = Dispatched::Redirect(error.leader),
@@ -518,7 +534,8 @@ impl Shared {
                         }
                         result = Dispatched::Expired;
                     }
-                    // Without effect this time, but perhaps not the time before, when the answer was lost: only the old number finds that out.
+                    // This attempt had no effect, but an earlier one whose reply was lost may have. Only a retry with
+                    // the same sequence number can find out.
                     Err(error) if error.retry == RetryClass::Same && state.sends(reply.sequence) > 1 => {
                         *progress = true;
                         again.push((reply.sequence, state.sends(reply.sequence)));
@@ -537,7 +554,7 @@ impl Shared {
             before >= self.span_max() && state.span() < before
         };
         for (outcome, pending) in answered {
-            // A caller that went away no longer wants its answer.
+            // A send fails only if the caller has stopped waiting.
             let _gone = pending.answer.send(outcome);
         }
         for (sequence, sends) in again {
@@ -554,13 +571,13 @@ impl Shared {
         result
     }
 
-    /// Returns whether a refusal may be due to a client id that was made while this machine's clock was ahead.
+    /// Returns whether a rejection may be due to a client ID that was created while this machine's clock was ahead.
     fn is_misdated(&self, client: ClientId, error: &Error) -> bool {
         let latest_ms = self.env.clock.now_ms() + ozone_common::peer::PROOF_SKEW_MAX_MS;
         error.code == ErrorCode::InvalidArgument && client.born_ms().is_some_and(|born_ms| born_ms > latest_ms)
     }
 
-    /// Lets the current stream end; calls entered from now on wait for the next.
+    /// Ends the current stream. Calls queued from now on wait for the next stream.
     fn end_stream(&self) {
         let writer = {
             let mut state = self.state.lock();
@@ -574,7 +591,7 @@ impl Shared {
     fn renew(&self) {
         let client = ClientId::fresh(self.env.clock.now_ms(), &*self.env.rng);
         let given_up = self.state.lock().renew(client);
-        tracing::info!(service = self.service, %client, "the session had expired; a new one begins");
+        tracing::info!(service = self.service, %client, "the RPC session expired; starting a new one");
         for pending in given_up {
             let error = expired(Error::new(ErrorCode::SessionExpired, "the session expired"), &pending);
             let error = if pending.sends > 0 { error.with_retry(RetryClass::Unknown) } else { error };
@@ -592,7 +609,7 @@ impl Shared {
     }
 }
 
-/// An expired session's refusal says that this sending had no effect; earlier ones may have had.
+/// Sets the retry class of a session expiry error. The rejected attempt had no effect, but an earlier one may have.
 fn expired(error: Error, pending: &Pending) -> Error {
     error.with_retry(if pending.sends <= 1 { RetryClass::Same } else { RetryClass::Unknown })
 }
@@ -604,7 +621,8 @@ enum Dispatched {
     Expired,
 }
 
-/// The requests of one stream: the greeting, then whatever waits whenever the connection takes more.
+/// The request stream of one connection. It yields the handshake, then a batch of the queued calls whenever it is
+/// polled.
 struct CallStream {
     shared: Arc<Shared>,
     number: u64,

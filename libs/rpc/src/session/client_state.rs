@@ -1,7 +1,7 @@
-//! The calls of a session that are not answered yet: pure bookkeeping, no I/O.
+//! Tracks the outstanding calls of a session. This module performs no I/O.
 //!
-//! Calls lie in `slots` by sequence; `base`, the first slot's number, is the lowest unanswered sequence. `unsent` names
-//! those that the current stream has not carried yet.
+//! `slots` stores the calls by sequence number. `base` is the sequence number of the first slot, which is the lowest
+//! outstanding one. `unsent` lists the calls that have not been sent on the current stream.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,14 +19,14 @@ use super::BATCH_BYTES;
 
 pub(crate) type Answer = oneshot::Sender<Result<Bytes, Error>>;
 
-/// A call that nobody has answered yet.
+/// A call that has not received its reply.
 pub(crate) struct Pending {
     pub request: Bytes,
     pub request_id: Arc<str>,
     pub user: Option<Arc<str>>,
     pub deadline: Instant,
     pub answer: Answer,
-    /// How often it was sent: from the first time on it may have had its effect.
+    /// How many times the call was sent. Once it has been sent, it may have taken effect.
     pub sends: u32,
 }
 
@@ -36,9 +36,10 @@ pub(crate) struct State {
     slots: VecDeque<Option<Pending>>,
     unsent: VecDeque<u64>,
     count: usize,
-    /// Number of the latest stream; older ones end.
+    /// The number of the current stream. Older streams end when they are polled.
     pub stream: u64,
-    /// Whether it may carry calls: both ends have proven themselves, and the session has not expired.
+    /// Whether the stream may carry calls, which requires that both ends have authenticated and the session has not
+    /// expired.
     pub open: bool,
     pub writer: Option<Waker>,
     pub last_error: Option<Error>,
@@ -59,7 +60,7 @@ impl State {
         }
     }
 
-    /// Distance from the lowest unanswered sequence to the next one.
+    /// Returns the distance from the lowest outstanding sequence number to the next unused one.
     pub(crate) fn span(&self) -> usize {
         self.slots.len()
     }
@@ -68,7 +69,7 @@ impl State {
         self.count == 0
     }
 
-    /// Enters a call and gives it its sequence.
+    /// Adds a call and returns its sequence number.
     pub(crate) fn push(&mut self, pending: Pending) -> u64 {
         let sequence = self.base + self.slots.len() as u64;
         self.slots.push_back(Some(pending));
@@ -82,7 +83,7 @@ impl State {
         self.slots.get_mut(index)
     }
 
-    /// Takes a call out: it was answered, or nobody waits for it any more.
+    /// Removes a call that has received its reply or was abandoned.
     pub(crate) fn remove(&mut self, sequence: u64) -> Option<Pending> {
         let pending = self.slot(sequence)?.take()?;
         self.count -= 1;
@@ -93,12 +94,13 @@ impl State {
         Some(pending)
     }
 
-    /// How often a call was sent; 0 where it is answered.
+    /// Returns how many times a call was sent, or 0 if it is no longer outstanding.
     pub(crate) fn sends(&mut self, sequence: u64) -> u32 {
         self.slot(sequence).and_then(|slot| slot.as_ref()).map_or(0, |pending| pending.sends)
     }
 
-    /// Has the current stream carry a call again, unless it was answered meanwhile; the stream is to be woken.
+    /// Queues a call for resending on the current stream, unless it has completed or is already queued. The caller must
+    /// wake the returned waker.
     pub(crate) fn send_again(&mut self, sequence: u64) -> Option<Waker> {
         if self.sends(sequence) == 0 || self.unsent.contains(&sequence) {
             return None;
@@ -107,14 +109,14 @@ impl State {
         self.writer.take()
     }
 
-    /// A new stream carries everything unanswered again.
+    /// Queues all outstanding calls for resending on a new stream.
     pub(crate) fn requeue_all(&mut self) {
         self.unsent.clear();
         let base = self.base;
         self.unsent.extend((base..).zip(&self.slots).filter(|(_, slot)| slot.is_some()).map(|(sequence, _)| sequence));
     }
 
-    /// Everything unanswered, taken out.
+    /// Removes and returns all outstanding calls.
     pub(crate) fn drain(&mut self) -> Vec<Pending> {
         self.unsent.clear();
         self.count = 0;
@@ -122,19 +124,19 @@ impl State {
         self.slots.drain(..).flatten().collect()
     }
 
-    /// Starts over as another client; what was in flight is taken out. Sequences go on, so that no caller's handle can
-    /// name a later call.
+    /// Switches to a new client ID, and removes and returns the outstanding calls. Sequence numbers are not reset, so
+    /// that an old caller's guard can never remove a later call.
     pub(crate) fn renew(&mut self, client: ClientId) -> Vec<Pending> {
         self.client = client;
         self.drain()
     }
 
-    /// Whether a call that some stream carried is unanswered.
+    /// Returns whether any outstanding call has been sent.
     pub(crate) fn any_sent(&self) -> bool {
         self.slots.iter().flatten().any(|pending| pending.sends > 0)
     }
 
-    /// The next batch to send, if there is anything; its size is bounded by [`BATCH_BYTES`] and one call.
+    /// Returns the next batch to send, if any call is unsent. The batch exceeds [`BATCH_BYTES`] by at most one call.
     pub(crate) fn next_batch(&mut self, now: Instant) -> Option<CallBatch> {
         let mut calls = Vec::with_capacity(self.unsent.len().min(256));
         let mut bytes = 0;
@@ -186,7 +188,8 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
-        /// Against a set of sequences: nothing is lost, nothing sent twice on one stream, the lowest is the lowest.
+        /// Compares the state with a set of sequence numbers: no call is lost or sent twice on one stream, and
+        /// `lowest_unanswered` is correct.
         #[test]
         fn behaves_as_a_set_of_sequences(steps in prop::collection::vec(prop_oneof![
             4 => Just(Step::Push), 3 => (1..40_u64).prop_map(Step::Remove), 2 => Just(Step::Send), 1 => Just(Step::Reconnect),

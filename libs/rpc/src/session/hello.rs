@@ -1,7 +1,8 @@
-//! Greetings: who opens a session, and the proof that it belongs to the cluster.
+//! The session handshake, in which a client identifies itself and both ends prove that they belong to the cluster.
 //!
-//! A role proves itself with an HMAC over cluster, client id, role, time, a nonce and the service's name; the server
-//! answers with a proof over the same nonce, so that the client knows whom it talks to. A nonce is accepted once.
+//! A role authenticates with an HMAC over the cluster ID, its client ID, its role, the time, a nonce and the service's
+//! name. The server responds with an HMAC over the same nonce, which authenticates it to the client. The server accepts
+//! each nonce only once.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -18,15 +19,15 @@ use parking_lot::Mutex;
 use crate::VERSION;
 
 const NONCE_LENGTH: usize = 16;
-/// LIMIT: proofs remembered against replay; only holders of the cluster's secret can fill it.
+/// LIMIT: the maximum number of nonces stored to detect replays. Only holders of the cluster secret can add to them.
 const NONCES_MAX: usize = 64 << 10;
 
-/// As whom a client opens sessions.
+/// The identity with which a client opens sessions.
 #[derive(Clone, Debug)]
 pub enum Identity {
-    /// A user's program; the name is believed in insecure mode on loopback only.
+    /// A user's program, without credentials. The server trusts the name only in insecure mode and over loopback.
     User(String),
-    /// A role of the cluster, which proves that it holds the secret.
+    /// A role of the cluster, which authenticates with the cluster secret.
     Role(PeerRole, ClusterSecret),
 }
 
@@ -39,7 +40,7 @@ impl Identity {
     }
 }
 
-/// The greeting of `client`, with a fresh nonce.
+/// Returns the handshake message of `client`, with a fresh nonce.
 pub fn greet(identity: &Identity, client: ClientId, service: &str, env: &Env) -> Hello {
     let mut nonce = [0; NONCE_LENGTH];
     env.rng.fill(&mut nonce);
@@ -71,7 +72,8 @@ pub fn greet(identity: &Identity, client: ClientId, service: &str, env: &Env) ->
     }
 }
 
-/// The server's answer to a greeting it accepted. `client`: whom the proof is about, the caller unless the service says otherwise.
+/// Returns the server's response to an accepted handshake. `client` is the ID that the MAC covers, which is the
+/// caller's unless the service defines otherwise.
 pub fn answer(
     hello: &Hello,
     client: ClientId,
@@ -102,10 +104,11 @@ pub fn answer(
     }
 }
 
-/// Checks the server's answer: a role of the cluster takes it only with a proof; a command line has none to compare with.
+/// Verifies the server's handshake response. A role requires a valid MAC. A user's program has no secret, so it accepts
+/// any response.
 ///
 /// # Errors
-/// `Unauthenticated`: another cluster, or a wrong proof.
+/// `Unauthenticated` if the server belongs to another cluster or its MAC is invalid.
 pub fn check_answer(
     sent: &Hello,
     answer: &Hello,
@@ -128,7 +131,7 @@ pub fn check_answer(
     secret
         .peer_key()
         .check(&claims, &answer.mac, env.clock.now_ms())
-        .map_err(|error| error.context("the server's proof"))
+        .map_err(|error| error.context("failed to authenticate the server"))
 }
 
 fn answer_context(service: &str) -> String {
@@ -140,26 +143,26 @@ fn check_cluster(hello: &Hello, ours: ClusterId) -> Result<(), Error> {
         Some(theirs) if theirs == ours => Ok(()),
         Some(theirs) => Err(Error::new(
             ErrorCode::Unauthenticated,
-            format!("the peer belongs to cluster {theirs}, this is cluster {ours}"),
+            format!("the peer belongs to cluster {theirs}, but this is cluster {ours}"),
         )),
-        None => Err(Error::new(ErrorCode::Unauthenticated, "the peer names no cluster")),
+        None => Err(Error::new(ErrorCode::Unauthenticated, "the peer's handshake contains no cluster ID")),
     }
 }
 
-/// Who opened a session, as the server believes it.
+/// The identity of a peer whose handshake was accepted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Greeting {
-    /// What it is.
+    /// The peer's role.
     pub role: PeerRole,
-    /// One incarnation of its process, or its own id.
+    /// The ID of the peer's process, or the peer's persistent ID.
     pub client: ClientId,
-    /// The user it asserts to be.
+    /// The user name that the peer claims.
     pub user: String,
-    /// Whether it proved that it holds the cluster's secret.
+    /// Whether the peer proved that it holds the cluster secret.
     pub proven: bool,
 }
 
-/// Checks greetings at a server.
+/// Verifies the handshakes that a server receives.
 pub struct Doorkeeper {
     service: &'static str,
     secret: ClusterSecret,
@@ -168,21 +171,23 @@ pub struct Doorkeeper {
 }
 
 impl Doorkeeper {
-    /// For one service; `allow_clients`: those that prove nothing are let in from loopback.
+    /// Creates an authenticator for one service. If `allow_clients` is set, clients without credentials are accepted
+    /// over loopback.
     pub fn new(service: &'static str, secret: ClusterSecret, allow_clients: bool) -> Self {
         Self { service, secret, allow_clients, seen: Mutex::default() }
     }
 
-    /// Checks a greeting; each proof is good once.
+    /// Verifies a client's handshake. Each signed handshake is accepted only once.
     ///
     /// # Errors
-    /// `Unauthenticated`: another cluster, a wrong, old or used proof; `InvalidArgument`: a field does not read.
+    /// - `Unauthenticated` if the peer belongs to another cluster, or its MAC is invalid, expired or replayed.
+    /// - `InvalidArgument` if a field is malformed.
     pub fn check(&self, hello: &Hello, from_loopback: bool, now_ms: u64) -> Result<Greeting, Error> {
         let role = PeerRole::from_number(hello.role)?;
         let client = ClientId::from_slice(&hello.client)?;
         if hello.user.len() > USER_LENGTH_MAX {
             return Err(Error::invalid(format!(
-                "user name of {} bytes; at most {USER_LENGTH_MAX} are taken",
+                "the user name of {} bytes exceeds the maximum of {USER_LENGTH_MAX} bytes",
                 hello.user.len()
             )));
         }
@@ -190,7 +195,7 @@ impl Doorkeeper {
             if !self.allow_clients || !from_loopback {
                 return Err(Error::new(
                     ErrorCode::Unauthenticated,
-                    "a client that proves nothing is served in insecure mode on loopback only",
+                    "clients without credentials are accepted only in insecure mode and over loopback",
                 ));
             }
             if !hello.cluster.is_empty() {
@@ -208,16 +213,15 @@ impl Doorkeeper {
             context: self.service,
         };
         self.secret.peer_key().check(&claims, &hello.mac, now_ms)?;
-        let nonce: [u8; NONCE_LENGTH] =
-            hello.nonce.as_ref().try_into().map_err(|_| {
-                Error::invalid(format!("nonce of {} bytes; {NONCE_LENGTH} are needed", hello.nonce.len()))
-            })?;
+        let nonce: [u8; NONCE_LENGTH] = hello.nonce.as_ref().try_into().map_err(|_| {
+            Error::invalid(format!("invalid nonce of {} bytes; expected {NONCE_LENGTH} bytes", hello.nonce.len()))
+        })?;
         self.seen.lock().insert(nonce, now_ms)?;
         Ok(Greeting { role, client, user: hello.user.clone(), proven: true })
     }
 }
 
-/// Nonces of proofs that could still be accepted, oldest first.
+/// The nonces of handshakes that have not expired yet, oldest first.
 #[derive(Default)]
 struct SeenNonces {
     set: HashSet<[u8; NONCE_LENGTH]>,
@@ -226,8 +230,8 @@ struct SeenNonces {
 
 impl SeenNonces {
     fn insert(&mut self, nonce: [u8; NONCE_LENGTH], now_ms: u64) -> Result<(), Error> {
-        // A proof may be made one skew in our future, and is good until one skew past that.
-        // An entry far in the future is from a clock that has been corrected, and must not block the others.
+        // A handshake's timestamp may be up to one skew in the future and stays valid for one skew after that. An entry
+        // far in the future was added before the clock was corrected, and must not block the eviction of the others.
         while let Some((seen_ms, oldest)) = self.order.front()
             && seen_ms.abs_diff(now_ms) > 2 * PROOF_SKEW_MAX_MS
         {
@@ -235,10 +239,10 @@ impl SeenNonces {
             self.order.pop_front();
         }
         if self.order.len() >= NONCES_MAX {
-            return Err(Error::new(ErrorCode::Overloaded, "too many sessions were opened within minutes"));
+            return Err(Error::new(ErrorCode::Overloaded, "too many handshakes in the last few minutes; retry later"));
         }
         if !self.set.insert(nonce) {
-            return Err(Error::new(ErrorCode::Unauthenticated, "this proof was used before"));
+            return Err(Error::new(ErrorCode::Unauthenticated, "replayed handshake: its nonce was already used"));
         }
         self.order.push_back((now_ms, nonce));
         Ok(())
@@ -275,7 +279,7 @@ mod tests {
 
         for (what, bad) in [
             ("role", Hello { role: PeerRole::Om as u32, ..greet(&identity, client, "om.Sessions", &env) }),
-            ("no proof", Hello { mac: Bytes::new(), ..greet(&identity, client, "om.Sessions", &env) }),
+            ("no MAC", Hello { mac: Bytes::new(), ..greet(&identity, client, "om.Sessions", &env) }),
             ("service", greet(&identity, client, "scm.Sessions", &env)),
             ("cluster", greet(&Identity::Role(PeerRole::Gateway, secret(2)), client, "om.Sessions", &env)),
             ("unknown role", Hello { role: 77, ..greet(&identity, client, "om.Sessions", &env) }),

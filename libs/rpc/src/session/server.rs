@@ -1,7 +1,8 @@
-//! The serving end: decodes batches, runs their calls concurrently in the stream's own task, coalesces replies.
+//! The server of a session: decodes batches, runs their calls concurrently in the stream's own task and batches the
+//! replies.
 //!
-//! A call is no task of its own: the response stream polls all calls of its session, so that a call costs two
-//! allocations and no hop between threads. A handler must therefore not block; long work belongs on a blocking thread.
+//! Calls are not spawned as tasks. The response stream polls all calls of its session, so a call costs two allocations
+//! and no thread switch. A handler must therefore not block, and must move long work to a blocking thread.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -31,79 +32,84 @@ use super::hello::{Doorkeeper, answer};
 use super::{BATCH_BYTES, CALL_BYTES_MAX};
 use crate::status::to_status;
 
-/// LIMIT: bytes of requests being handled in one session; beyond, its stream is not read (back pressure).
+/// LIMIT: the maximum number of request bytes being handled per session. At this limit, the server stops reading the
+/// stream (back pressure).
 const SESSION_BYTES_MAX: usize = 64 << 20;
-/// How long a stream may take to greet.
+/// How long a new stream may take to send its handshake.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long calls in progress may go on after shutdown was asked for.
+/// How long calls in progress may continue after a shutdown was requested.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest request id, bytes; a longer one is cut.
+/// The maximum length of a request ID in bytes. A longer ID is truncated.
 const REQUEST_ID_MAX: usize = 128;
 
-/// The other end of a session.
+/// The client of a session.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Peer {
-    /// What it is.
+    /// The peer's role.
     pub role: PeerRole,
-    /// One incarnation of its process.
+    /// The ID of the peer's process, which changes at every restart.
     pub client: ClientId,
-    /// Whether it proved that it holds the cluster's secret.
+    /// Whether the peer proved that it holds the cluster secret.
     pub proven: bool,
-    /// The user it asserts to be; empty for roles of the cluster.
+    /// The user name that the peer claims. Empty for the cluster's roles.
     pub user: String,
-    /// Where it comes from, if the transport knows.
+    /// The peer's IP address, if the transport provides it.
     pub address: Option<IpAddr>,
 }
 
-/// A call as the handler gets it.
+/// A call as it is passed to the handler.
 #[derive(Clone, Debug)]
 pub struct IncomingCall {
-    /// Whose.
+    /// The client that made the call.
     pub peer: Arc<Peer>,
-    /// Its number in the session: with `peer.client` the call's name for ever.
+    /// The call's sequence number in its session. Together with `peer.client`, it identifies the call uniquely.
     pub sequence: u64,
-    /// Answers to calls of this client below this number may be forgotten; such a call itself must not be executed.
+    /// The client's lowest outstanding sequence number. The service may discard the replies to earlier calls, and must
+    /// not execute those calls again.
     pub lowest_unanswered: u64,
-    /// When the answer is of no use any more; the call's future is dropped then.
+    /// The time at which the client stops waiting. The call's future is dropped at that time.
     pub deadline: Instant,
-    /// For logs, from the gateway to the disk.
+    /// The ID that identifies the request in the logs of all roles.
     pub request_id: String,
-    /// On whose behalf: what a proven role says, else the session's own user. May be empty.
+    /// The user on whose behalf the call is made: the user that an authenticated role names, or else the session's own
+    /// user. May be empty.
     pub user: String,
-    /// The role's own request message.
+    /// The service's encoded request message.
     pub request: Bytes,
 }
 
-/// What a service does with calls.
+/// A service's handler for calls.
 pub trait CallHandler: Send + Sync + 'static {
-    /// Carries out a call and answers with the encoded response message.
+    /// Executes a call and returns the encoded response message. The future must not block.
     ///
-    /// cancel-safe: the future is dropped at the call's deadline and when the connection breaks; whatever it began must
-    /// end or go on without it. It must not block.
+    /// cancel-safe: the future is dropped at the call's deadline and when the connection fails. Any work that it
+    /// started must be safe to abandon or must continue without it.
     fn call(&self, call: IncomingCall) -> BoxFuture<'_, Result<Bytes, Error>>;
 }
 
-/// How sessions are served.
+/// The configuration of a session server.
 #[derive(Clone)]
 pub struct SessionConfig {
-    /// The service's name, which proofs are bound to: `om.Sessions`, `scm.Sessions`.
+    /// The service name that handshake MACs cover, such as `om.Sessions` or `scm.Sessions`.
     pub service: &'static str,
-    /// What this end is.
+    /// This server's role.
     pub role: PeerRole,
-    /// The cluster and its secret.
+    /// The cluster's ID and secret.
     pub secret: ClusterSecret,
-    /// Whether clients that prove nothing are served on loopback (insecure mode).
+    /// Whether clients without credentials are accepted over loopback (insecure mode).
     pub allow_clients: bool,
-    /// Clock and randomness.
+    /// The clock and the random number generator.
     pub env: Env,
-    /// Calls of one session in flight; more are answered `Overloaded`.
+    /// The maximum number of calls in flight per session. Further calls fail with `Overloaded`.
     pub calls_max: usize,
-    /// Ends the sessions: new calls are refused, those in progress get a few seconds.
+    /// Ends the sessions when it is cancelled. New calls are rejected, and calls in progress get a few seconds to
+    /// finish.
     pub shutdown: CancellationToken,
 }
 
 impl SessionConfig {
-    /// The defaults: clients on loopback are served, [`SESSION_CALLS_MAX`] calls.
+    /// Returns the default configuration, which accepts clients over loopback and allows [`SESSION_CALLS_MAX`] calls in
+    /// flight.
     pub fn new(
         service: &'static str,
         role: PeerRole,
@@ -115,7 +121,7 @@ impl SessionConfig {
     }
 }
 
-/// Makes the gRPC service: `channel::server().add_service(service(config, handler))`.
+/// Creates the gRPC service, for use as `channel::server().add_service(service(config, handler))`.
 pub fn service(config: SessionConfig, handler: Arc<dyn CallHandler>) -> SessionsServer<SessionService> {
     let service = SessionService(Arc::new(Shared {
         door: Doorkeeper::new(config.service, config.secret.clone(), config.allow_clients),
@@ -141,7 +147,7 @@ struct Shared {
     late: Counter,
 }
 
-/// The gRPC service of [`service`].
+/// The gRPC service that [`service`] creates.
 pub struct SessionService(Arc<Shared>);
 
 #[tonic::async_trait]
@@ -154,19 +160,19 @@ impl Sessions for SessionService {
         let first = tokio::select! {
             first = tokio::time::timeout(HELLO_TIMEOUT, inbound.message()) => first,
             () = self.0.config.shutdown.cancelled() => {
-                return Err(to_status(Error::new(ErrorCode::ShuttingDown, "the server is stopping")));
+                return Err(to_status(Error::new(ErrorCode::ShuttingDown, "the server is shutting down")));
             }
         };
         let hello = match first {
             Ok(Ok(Some(CallBatch { hello: Some(hello), .. }))) => hello,
-            Ok(Ok(_)) => return Err(to_status(Error::invalid("a session begins with a greeting"))),
+            Ok(Ok(_)) => return Err(to_status(Error::invalid("a session must start with a handshake"))),
             Ok(Err(status)) => return Err(status),
-            Err(_) => return Err(to_status(Error::new(ErrorCode::DeadlineExceeded, "no greeting came"))),
+            Err(_) => return Err(to_status(Error::new(ErrorCode::DeadlineExceeded, "handshake timeout"))),
         };
         let config = &self.0.config;
         let loopback = address.is_some_and(|address| address.is_loopback());
         let greeting = self.0.door.check(&hello, loopback, config.env.clock.now_ms()).map_err(|error| {
-            tracing::warn!(service = config.service, peer = ?address, error = %error, "session refused");
+            tracing::warn!(service = config.service, peer = ?address, error = %error, "session handshake failed");
             to_status(error)
         })?;
         tracing::debug!(
@@ -192,7 +198,7 @@ struct Finished {
     late: bool,
 }
 
-/// The replies of one session; polling it runs its calls.
+/// The reply stream of one session. Polling it runs the session's calls.
 pub struct SessionStream {
     shared: Arc<Shared>,
     inbound: Streaming<CallBatch>,
@@ -204,7 +210,7 @@ pub struct SessionStream {
     running_bytes: usize,
     ready: VecDeque<Reply>,
     ready_bytes: usize,
-    /// Set between the first reply that became ready and its sending: others of the same wakeup get one turn to join it.
+    /// Whether the stream has already yielded once for the current batch, so that more replies can join it.
     lingered: bool,
     stopping: Pin<Box<WaitForCancellationFutureOwned>>,
     drain: Option<Pin<Box<tokio::time::Sleep>>>,
@@ -231,7 +237,7 @@ impl SessionStream {
         }
     }
 
-    /// Takes what has arrived, as far as the bounds allow.
+    /// Reads the batches that have arrived, as far as the limits allow.
     fn poll_inbound(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
         while !self.inbound_ended && self.running_bytes < SESSION_BYTES_MAX && self.ready_bytes < BATCH_BYTES {
             match self.inbound.poll_next_unpin(cx) {
@@ -263,13 +269,16 @@ impl SessionStream {
 
     fn start(&mut self, call: Call, now: Instant) -> Result<(), Error> {
         if self.drain.is_some() {
-            return Err(Error::new(ErrorCode::ShuttingDown, format!("{} is stopping", self.shared.config.service))
-                .with_retry(RetryClass::Same));
+            return Err(Error::new(
+                ErrorCode::ShuttingDown,
+                format!("{} is shutting down", self.shared.config.service),
+            )
+            .with_retry(RetryClass::Same));
         }
         if self.running.len() >= self.shared.config.calls_max {
             return Err(Error::new(
                 ErrorCode::Overloaded,
-                format!("{} calls of this session are in flight already", self.running.len()),
+                format!("too many calls in flight: this session already has {}", self.running.len()),
             ));
         }
         let user = self.user_of(call.user)?;
@@ -294,23 +303,31 @@ impl SessionStream {
         self.running.push(Box::pin(async move {
             let (outcome, late) = match tokio::time::timeout_at(deadline, handler.call(incoming)).await {
                 Ok(outcome) => (outcome, false),
-                Err(_) => (Err(Error::new(ErrorCode::DeadlineExceeded, "the call's time ran out at the server")), true),
+                Err(_) => {
+                    (Err(Error::new(ErrorCode::DeadlineExceeded, "the call's deadline expired on the server")), true)
+                }
             };
             Finished { sequence, request_bytes, outcome, late }
         }));
         Ok(())
     }
 
-    /// Only a role that proved itself speaks for others.
+    /// Returns the user on whose behalf a call runs. Only an authenticated role may act for another user.
     fn user_of(&self, asserted: String) -> Result<String, Error> {
         if asserted.is_empty() || asserted == self.peer.user {
             return Ok(self.peer.user.clone());
         }
         if !self.peer.proven {
-            return Err(Error::new(ErrorCode::PermissionDenied, "a client speaks for its session's user only"));
+            return Err(Error::new(
+                ErrorCode::PermissionDenied,
+                "an unauthenticated client cannot act on behalf of another user",
+            ));
         }
         if asserted.len() > USER_LENGTH_MAX {
-            return Err(Error::invalid(format!("user name of {} bytes; at most {USER_LENGTH_MAX}", asserted.len())));
+            return Err(Error::invalid(format!(
+                "the user name of {} bytes exceeds the maximum of {USER_LENGTH_MAX} bytes",
+                asserted.len()
+            )));
         }
         Ok(asserted)
     }
@@ -319,7 +336,7 @@ impl SessionStream {
         let outcome = match outcome {
             Ok(response) if response.len() > CALL_BYTES_MAX => Err(Error::new(
                 ErrorCode::TooLarge,
-                format!("the response has {} bytes, the limit is {CALL_BYTES_MAX}", response.len()),
+                format!("the response of {} bytes exceeds the maximum of {CALL_BYTES_MAX} bytes", response.len()),
             )),
             outcome => outcome,
         };
@@ -351,7 +368,8 @@ impl SessionStream {
         }
     }
 
-    /// Whether the session is over although calls may still run.
+    /// Returns whether a shutdown ends the session now, because its calls have finished or the drain timeout has
+    /// expired.
     fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> bool {
         if self.drain.is_none() {
             if self.stopping.poll_unpin(cx).is_pending() {
@@ -381,19 +399,23 @@ impl Stream for SessionStream {
         let over = this.poll_shutdown(cx);
         loop {
             if let Err(status) = this.poll_inbound(cx) {
-                // The connection broke: nobody is left to answer. Dropping the stream drops its calls.
-                tracing::debug!(service = this.shared.config.service, client = %this.peer.client, error = %status, "session broke");
+                // The connection has failed, so no reply can be delivered. Dropping the stream drops its calls.
+                tracing::debug!(
+                    service = this.shared.config.service, client = %this.peer.client, error = %status,
+                    "session stream failed"
+                );
                 return Poll::Ready(None);
             }
             let bytes_before = this.running_bytes;
             this.poll_running(cx);
-            // Room that finished calls made may let in more; their wakers are registered only by polling again.
+            // If finished calls brought the session below its limit, poll the inbound stream again, because only
+            // polling registers its waker.
             if bytes_before < SESSION_BYTES_MAX || this.running_bytes >= SESSION_BYTES_MAX {
                 break;
             }
         }
         if !this.ready.is_empty() {
-            // A group commit answers many calls one after the other: giving way once lets the rest join this batch.
+            // A group commit completes many calls in quick succession. Yielding once lets the rest join this batch.
             if !this.lingered && !this.running.is_empty() && this.ready_bytes < BATCH_BYTES {
                 this.lingered = true;
                 cx.waker().wake_by_ref();

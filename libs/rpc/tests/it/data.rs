@@ -1,4 +1,4 @@
-//! The block transport between a real client and a scripted datanode, over TCP and on one host.
+//! Tests of the block transport with a real client and a fake datanode, over both TCP and the local transport.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,7 +23,8 @@ use tokio_util::sync::CancellationToken;
 
 const PIECE: usize = 100_000;
 
-/// Answers a put with its payload, a read with pieces of its offset's byte; what else it does, the block id says.
+/// A fake datanode that echoes a put's payload, and serves a read with chunks filled with the low byte of its offset.
+/// Special block IDs select other behaviors.
 #[derive(Default)]
 struct Script {
     held: Mutex<Vec<Responder>>,
@@ -42,7 +43,7 @@ fn done() -> Response {
     Response { error: None, op: Some(response::Op::Done(Done {})) }
 }
 
-/// So many equal bytes, in the client's memory where it lent some.
+/// Returns `length` copies of `byte`, in the client's shared memory if it lent any.
 fn piece(reply: &mut Responder, byte: u8, length: usize) -> Placed {
     let Some(lent) = reply.lent() else { return Bytes::from(vec![byte; length]).into() };
     lent[..length].fill(byte);
@@ -115,7 +116,7 @@ async fn node(change: impl FnOnce(&mut DataServerConfig)) -> Node {
     Node { target, script, shutdown, task }
 }
 
-/// How the client gets to the datanode.
+/// The transport through which the client reaches the datanode.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Way {
     Tcp,
@@ -132,8 +133,8 @@ fn client(way: Way) -> DataClient {
     DataClient::new(Some(cluster()), ClientId::from_bytes([5; 16]), way.options())
 }
 
-/// What the transport promises, it promises on either way.
-macro_rules! both_ways {
+/// Runs each test over both transports, which must give the same guarantees.
+macro_rules! test_both_transports {
     ($($name:ident)*) => {
         mod over_tcp {
             $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -141,7 +142,7 @@ macro_rules! both_ways {
                 super::$name(super::Way::Tcp).await;
             })*
         }
-        mod on_one_host {
+        mod same_host {
             $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn $name() {
                 super::$name(super::Way::SameHost).await;
@@ -150,18 +151,18 @@ macro_rules! both_ways {
     };
 }
 
-both_ways! {
+test_both_transports! {
     many_calls_of_all_sizes_share_a_connection
-    streams_come_in_order_and_bound_the_server
-    errors_reach_their_call_alone
-    a_silent_connection_is_given_up_at_the_deadline
-    the_server_stops_reading_at_its_bound
-    credit_bounds_what_is_in_flight
-    only_the_right_datanode_of_the_right_cluster_is_taken
-    junk_is_hung_up_on
-    shutdown_answers_what_is_being_handled
+    streams_arrive_in_order_under_back_pressure
+    errors_affect_only_their_own_call
+    closes_unresponsive_connection_at_deadline
+    server_stops_reading_at_its_limit
+    credit_limits_bytes_in_flight
+    rejects_wrong_cluster_or_datanode
+    closes_connection_on_invalid_input
+    shutdown_finishes_requests_in_progress
     dropping_the_pool_closes_its_connections
-    a_datanode_that_restarts_is_found_again
+    reconnects_after_datanode_restart
 }
 
 fn put(block: u64) -> Request {
@@ -197,14 +198,14 @@ async fn many_calls_of_all_sizes_share_a_connection(way: Way) {
             let (answer, back) =
                 client.call(&target, Lane::Small, &put(block), payload.clone(), soon(20_000)).await.unwrap();
             assert_eq!(answer, done());
-            assert!(back == payload, "call {i} got another's answer");
+            assert!(back == payload, "call {i} got another call's response");
         }
     });
     futures::future::join_all(calls).await;
     assert_eq!(node.script.opened.load(Ordering::SeqCst), 1);
 }
 
-async fn streams_come_in_order_and_bound_the_server(way: Way) {
+async fn streams_arrive_in_order_under_back_pressure(way: Way) {
     let (node, client) = (node(|config| config.queued_bytes_max = 300_000).await, client(way));
     let connection = client.connection(&node.target, Lane::Bulk, soon(5_000)).await.unwrap();
     let streams = (0..8_u64).map(|i| {
@@ -226,14 +227,14 @@ async fn streams_come_in_order_and_bound_the_server(way: Way) {
         }
     });
     futures::future::join_all(streams).await;
-    // A reader that goes away in the middle harms nobody.
+    // Dropping a stream midway must not affect other calls.
     let mut stream = connection.stream(&read(7, 0, 3_000_000), Bytes::new(), 3_000_000, soon(5_000)).await.unwrap();
     stream.next().await.unwrap();
     drop(stream);
     connection.call(&put(100), Bytes::new(), soon(5_000)).await.unwrap();
 }
 
-async fn errors_reach_their_call_alone(way: Way) {
+async fn errors_affect_only_their_own_call(way: Way) {
     let (node, client) = (node(|_| {}).await, client(way));
     let call = async |block| {
         let outcome = client.call(&node.target, Lane::Small, &put(block), Bytes::new(), soon(2_000)).await;
@@ -244,20 +245,20 @@ async fn errors_reach_their_call_alone(way: Way) {
     assert_eq!(call(100).await, Ok(()));
     let connection = client.connection(&node.target, Lane::Small, soon(1_000)).await.unwrap();
     let mut stream = connection.stream(&read(TOO_MUCH, 0, 10), Bytes::new(), 10, soon(2_000)).await.unwrap();
-    assert_eq!(stream.next().await.unwrap_err().code, ErrorCode::Unavailable, "more bytes than were asked for");
+    assert_eq!(stream.next().await.unwrap_err().code, ErrorCode::Unavailable, "more bytes than were requested");
     assert!(connection.is_closed());
     assert_eq!(call(100).await, Ok(()), "on a new connection");
     assert_eq!(node.script.opened.load(Ordering::SeqCst), 2);
     until("the server notices", || node.script.closed.load(Ordering::SeqCst) == 1).await;
 }
 
-async fn a_silent_connection_is_given_up_at_the_deadline(way: Way) {
+async fn closes_unresponsive_connection_at_deadline(way: Way) {
     let (node, client) = (node(|_| {}).await, client(way));
     let connection = client.connection(&node.target, Lane::Small, soon(1_000)).await.unwrap();
     for (wait, is_dead) in [(5, false), (600, true)] {
         let error = connection.call(&put(HOLD), Bytes::new(), soon(wait)).await.unwrap_err();
         assert_eq!(error.code, ErrorCode::DeadlineExceeded);
-        assert_eq!(connection.is_closed(), is_dead, "nothing came for {wait} ms");
+        assert_eq!(connection.is_closed(), is_dead, "no response for {wait} ms");
     }
 
     let connection = client.connection(&node.target, Lane::Small, soon(1_000)).await.unwrap();
@@ -269,10 +270,10 @@ async fn a_silent_connection_is_given_up_at_the_deadline(way: Way) {
         }
     });
     assert_eq!(held.unwrap_err().code, ErrorCode::DeadlineExceeded);
-    assert!(!connection.is_closed(), "it answers other calls");
+    assert!(!connection.is_closed(), "the datanode responds to other calls");
 }
 
-async fn the_server_stops_reading_at_its_bound(way: Way) {
+async fn server_stops_reading_at_its_limit(way: Way) {
     let (node, client) = (node(|config| config.handling_bytes_max = 1 << 20).await, client(way));
     let payload = Bytes::from(vec![1; 100_000]);
     let calls: Vec<_> = (0..40)
@@ -283,7 +284,7 @@ async fn the_server_stops_reading_at_its_bound(way: Way) {
         .collect();
     until("requests arrive", || node.script.held.lock().len() >= 10).await;
     tokio::time::sleep(Duration::from_millis(50)).await;
-    assert_eq!(node.script.held.lock().len(), 11, "one goes over the bound, no more are read");
+    assert_eq!(node.script.held.lock().len(), 11, "one request exceeds the limit, and no more are read");
     let mut answered = 0;
     while answered < 40 {
         let held = std::mem::take(&mut *node.script.held.lock());
@@ -296,7 +297,7 @@ async fn the_server_stops_reading_at_its_bound(way: Way) {
     }
 }
 
-async fn credit_bounds_what_is_in_flight(way: Way) {
+async fn credit_limits_bytes_in_flight(way: Way) {
     let node = node(|_| {}).await;
     let options = DataOptions { credit_bytes: 1_000_000, ..way.options() };
     let client = DataClient::new(None, ClientId::from_bytes([5; 16]), options);
@@ -314,7 +315,7 @@ async fn credit_bounds_what_is_in_flight(way: Way) {
     connection.call(&put(100), Bytes::from(vec![0; 900_000]), soon(5_000)).await.unwrap();
 }
 
-async fn only_the_right_datanode_of_the_right_cluster_is_taken(way: Way) {
+async fn rejects_wrong_cluster_or_datanode(way: Way) {
     let node = node(|_| {}).await;
     let stranger = DataClient::new(Some(ClusterId::from_bytes([2; 16])), ClientId::from_bytes([5; 16]), way.options());
     let error = stranger.connection(&node.target, Lane::Small, soon(5_000)).await.map(|_| ()).unwrap_err();
@@ -328,19 +329,20 @@ async fn only_the_right_datanode_of_the_right_cluster_is_taken(way: Way) {
     assert_eq!(node.script.opened.load(Ordering::SeqCst), 0);
 }
 
-async fn junk_is_hung_up_on(way: Way) {
+async fn closes_connection_on_invalid_input(way: Way) {
     let (node, client) = (node(|_| {}).await, client(way));
     let mut socket = TcpStream::connect(("127.0.0.1", node.target.port)).await.unwrap();
     socket.write_all(&[b'G'; 100]).await.unwrap();
     let mut rest = Vec::new();
-    // Either an orderly end or a reset: the server left bytes unread.
-    let _ended =
-        tokio::time::timeout(Duration::from_secs(5), socket.read_to_end(&mut rest)).await.expect("it hangs up");
+    // The connection ends either cleanly or with a reset, because the server left bytes unread.
+    let _ended = tokio::time::timeout(Duration::from_secs(5), socket.read_to_end(&mut rest))
+        .await
+        .expect("the server disconnects");
     assert!(rest.is_empty());
     client.call(&node.target, Lane::Small, &put(100), Bytes::new(), soon(5_000)).await.unwrap();
 }
 
-async fn shutdown_answers_what_is_being_handled(way: Way) {
+async fn shutdown_finishes_requests_in_progress(way: Way) {
     let (node, client) = (node(|_| {}).await, client(way));
     let call = tokio::spawn({
         let (client, target) = (client.clone(), node.target.clone());
@@ -352,7 +354,7 @@ async fn shutdown_answers_what_is_being_handled(way: Way) {
     let reply = node.script.held.lock().pop().unwrap();
     reply.finish(&done(), Bytes::new());
     call.await.unwrap().unwrap();
-    tokio::time::timeout(Duration::from_secs(2), node.task).await.expect("it stops").unwrap();
+    tokio::time::timeout(Duration::from_secs(2), node.task).await.expect("the server stops").unwrap();
     assert_eq!(node.script.closed.load(Ordering::SeqCst), 1);
     let finish = FinishBlock { block: 1, length: 0 };
     let request = Request { request_id: String::new(), op: Some(request::Op::FinishBlock(finish)) };
@@ -364,17 +366,17 @@ async fn dropping_the_pool_closes_its_connections(way: Way) {
     let (node, client) = (node(|_| {}).await, client(way));
     client.call(&node.target, Lane::Small, &put(100), Bytes::new(), soon(5_000)).await.unwrap();
     drop(client);
-    until("the server sees it", || node.script.closed.load(Ordering::SeqCst) == 1).await;
+    until("the server sees the disconnect", || node.script.closed.load(Ordering::SeqCst) == 1).await;
 }
 
-async fn a_datanode_that_restarts_is_found_again(way: Way) {
+async fn reconnects_after_datanode_restart(way: Way) {
     let client = client(way);
     let mut node = node(|_| {}).await;
     let address = ("127.0.0.1", node.target.port);
     let length = 3 << 20;
     let (mut kept, mut failed) = (Vec::new(), 0);
     for round in 0..6_u64 {
-        // Killed in the middle of one read, it is there again for the next.
+        // In every other round, the datanode is killed in the middle of the read and restarted before the next one.
         let connection = client.connection(&node.target, Lane::Bulk, soon(5_000)).await.unwrap();
         let mut stream =
             connection.stream(&read(7, round, length as u64), Bytes::new(), length, soon(5_000)).await.unwrap();
@@ -403,7 +405,7 @@ async fn a_datanode_that_restarts_is_found_again(way: Way) {
             node.task = tokio::spawn(serve(listener, config, node.script.clone(), node.shutdown.clone()));
         }
     }
-    assert!(failed > 0, "some reads were cut off");
-    // What was read stays what it was, whatever came of the connection and of the datanode.
+    assert!(failed > 0, "some reads were interrupted");
+    // Data that was already read stays intact, regardless of what happened to the connection or the datanode.
     assert!(kept.iter().all(|(round, payload)| payload.iter().all(|byte| u64::from(*byte) == *round)));
 }

@@ -1,4 +1,4 @@
-//! Sessions between a real client and a real server, with a proxy that cuts connections.
+//! Tests of sessions with a real client and server, and a proxy that breaks connections.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ fn secret() -> ClusterSecret {
     ClusterSecret::new(ClusterId::from_bytes([1; 16]), [7; 32])
 }
 
-/// Answers as a replicated service would: a repeated call gets its first answer.
+/// A fake replicated service, in which a retried call gets its original reply.
 #[derive(Default)]
 struct Fake {
     answers: Mutex<BTreeMap<(ClientId, u64), Bytes>>,
@@ -39,7 +39,7 @@ struct Fake {
     hang: AtomicBool,
     leader: Mutex<Option<String>>,
     expire: AtomicUsize,
-    /// Calls refused before anybody looks whether they are repeated.
+    /// The number of upcoming calls to reject as overloaded, before checking whether they are retries.
     overload: AtomicUsize,
     lowest: Mutex<u64>,
 }
@@ -48,7 +48,7 @@ impl CallHandler for Fake {
     fn call(&self, call: IncomingCall) -> BoxFuture<'_, Result<Bytes, Error>> {
         Box::pin(async move {
             if let Some(leader) = self.leader.lock().clone() {
-                let mut error = Error::new(ErrorCode::NotLeader, "not I");
+                let mut error = Error::new(ErrorCode::NotLeader, "not the leader");
                 error.leader = Some(leader);
                 return Err(error);
             }
@@ -138,14 +138,14 @@ async fn many_calls_at_once_get_their_own_answers() {
     futures::future::join_all(calls).await;
     session.call("last".into(), &options(10_000)).await.unwrap();
     assert_eq!(server.fake.executed.load(Ordering::SeqCst), 2001);
-    assert_eq!(*server.fake.lowest.lock(), 2001, "all before the last were answered");
+    assert_eq!(*server.fake.lowest.lock(), 2001, "all earlier calls have completed");
     let big = Bytes::from(vec![b'x'; 3 << 20]);
     let answer = session.call(big.clone(), &options(10_000)).await.unwrap();
     assert_eq!(answer.len(), big.len() + "|req|".len());
     assert_eq!(session.call(vec![0; 16 << 20].into(), &options(10_000)).await.unwrap_err().code, ErrorCode::TooLarge);
 }
 
-/// Forwards bytes between clients and `target` until told to cut all connections.
+/// Starts a proxy to `target`. Notifying the returned handle breaks all its current connections.
 async fn proxy(target: String) -> (String, Arc<tokio::sync::Notify>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -185,7 +185,7 @@ async fn broken_connections_repeat_calls_under_their_numbers() {
         });
         assert_eq!(answers.len(), 20);
     }
-    assert_eq!(server.fake.executed.load(Ordering::SeqCst), 101, "each call had its effect once");
+    assert_eq!(server.fake.executed.load(Ordering::SeqCst), 101, "each call took effect once");
     assert!(server.fake.repeated.load(Ordering::SeqCst) > 0, "connections were cut while calls were in flight");
 }
 
@@ -202,12 +202,12 @@ async fn a_repeated_call_that_is_refused_for_now_keeps_its_number() {
     while server.fake.executed.load(Ordering::SeqCst) == 0 {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    // It had its effect, but the answer is lost, and whoever it goes to next is busy.
+    // The call has taken effect, but its reply is lost, and the server is overloaded when it is resent.
     server.fake.overload.store(3, Ordering::SeqCst);
     cut.notify_waiters();
     assert_eq!(call.await.unwrap().unwrap(), "|req|x");
-    assert_eq!(server.fake.executed.load(Ordering::SeqCst), 1, "it had its effect once");
-    // A call that was never carried before may go out anew, so its caller hears of the refusal.
+    assert_eq!(server.fake.executed.load(Ordering::SeqCst), 1, "the call took effect once");
+    // A call that is rejected on its first attempt had no effect, so the rejection is returned to the caller.
     server.fake.overload.store(1, Ordering::SeqCst);
     assert_eq!(session.call("y".into(), &options(10_000)).await.unwrap_err().code, ErrorCode::Overloaded);
 }
@@ -231,7 +231,7 @@ async fn whoever_leads_is_found_while_others_still_name_the_one_that_died() {
     let (dead, lagging, leader) = (serve(|_| {}).await, serve(|_| {}).await, serve(|_| {}).await);
     let session = client(&[&dead.address, &lagging.address, &leader.address], gateway());
     session.call("x".into(), &options(10_000)).await.unwrap();
-    // Cut off from the others, it never learns better.
+    // This member is partitioned from the others, so it keeps naming the old leader.
     *lagging.fake.leader.lock() = Some(dead.address.clone());
     dead.shutdown.cancel();
     dead.task.await.unwrap().unwrap();
@@ -247,7 +247,7 @@ async fn a_member_that_falls_silent_is_left_for_another() {
     let (address, stop) = stoppable(silent.address.clone()).await;
     let session = client(&[&address, &leader.address], gateway());
     session.call("x".into(), &options(10_000)).await.unwrap();
-    // Its sockets stay open and new ones are accepted, as of a stopped process.
+    // As with a suspended process, the sockets stay open and new connections are accepted.
     stop.store(true, Ordering::SeqCst);
     let started = Instant::now();
     assert_eq!(session.call("y".into(), &options(10_000)).await.unwrap(), "|req|y");
@@ -255,7 +255,7 @@ async fn a_member_that_falls_silent_is_left_for_another() {
     assert_eq!(leader.fake.executed.load(Ordering::SeqCst), 1);
 }
 
-/// Forwards bytes to `target` until told to let nothing through any more.
+/// Starts a proxy to `target`, which stops forwarding bytes once the returned flag is set.
 async fn stoppable(target: String) -> (String, Arc<AtomicBool>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -292,8 +292,8 @@ async fn deadlines_name_the_addresses() {
     let started = Instant::now();
     let error = session.call("x".into(), &options(200)).await.unwrap_err();
     assert!(started.elapsed() < Duration::from_secs(5));
-    assert_eq!(error.code, ErrorCode::Unavailable, "it was never sent");
-    for part in ["om.Sessions at 127.0.0.1:1, 127.0.0.1:2", "no answer within 0.2 s", "refused"] {
+    assert_eq!(error.code, ErrorCode::Unavailable, "the call was never sent");
+    for part in ["om.Sessions at 127.0.0.1:1, 127.0.0.1:2", "timeout after 0.2 s", "refused"] {
         assert!(error.message.contains(part), "{error}");
     }
 
@@ -302,7 +302,7 @@ async fn deadlines_name_the_addresses() {
     let session = client(&[&server.address], gateway());
     let error = session.call("hang".into(), &options(200)).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::DeadlineExceeded, "{error}");
-    assert_eq!(session.call("x".into(), &options(5_000)).await.unwrap(), "|req|x", "others go on");
+    assert_eq!(session.call("x".into(), &options(5_000)).await.unwrap(), "|req|x", "other calls still succeed");
 }
 
 #[tokio::test]
@@ -316,7 +316,7 @@ async fn calls_beyond_the_servers_bound_are_refused() {
     }))
     .await;
     assert_eq!(outcomes.iter().filter(|code| **code == ErrorCode::Overloaded).count(), 2, "{outcomes:?}");
-    // The hung ones make room as soon as the server hears that nobody waits for them.
+    // The hung calls free their capacity when their deadlines expire on the server.
     let answer = tokio::time::timeout(Duration::from_secs(5), async {
         loop {
             match session.call("x".into(), &options(5_000)).await {
@@ -325,7 +325,7 @@ async fn calls_beyond_the_servers_bound_are_refused() {
             }
         }
     });
-    assert_eq!(answer.await.expect("there is room"), "|req|x");
+    assert_eq!(answer.await.expect("capacity becomes available"), "|req|x");
 }
 
 #[tokio::test]
@@ -346,7 +346,7 @@ async fn an_unanswered_call_bounds_the_span_of_sequences() {
         session.call("x".into(), &options(5_000)).await.unwrap();
     }
     assert_eq!(session.call("x".into(), &options(100)).await.unwrap_err().code, ErrorCode::Overloaded);
-    session.call("x".into(), &options(5_000)).await.expect("waits until the hung call is given up");
+    session.call("x".into(), &options(5_000)).await.expect("the call succeeds once the hung call times out");
     assert!(hung.await.unwrap().is_err());
 }
 
@@ -360,7 +360,7 @@ async fn strangers_are_refused_at_once() {
         let started = Instant::now();
         let error = session.call("x".into(), &options(30_000)).await.unwrap_err();
         assert_eq!(error.code, ErrorCode::Unauthenticated, "{error}");
-        assert!(started.elapsed() < Duration::from_secs(5), "it does not wait for the deadline");
+        assert!(started.elapsed() < Duration::from_secs(5), "the call does not wait for the deadline");
     }
 
     let user = client(&[&server.address], Identity::User("ann".into()));
