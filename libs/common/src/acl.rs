@@ -1,38 +1,39 @@
-//! Access control lists, in the text form of Apache Ozone: `user:alice:rw`, `group:dev:l[DEFAULT]`, `world::r`.
+//! Access control lists in Apache Ozone's text format: `user:alice:rw`, `group:dev:l[DEFAULT]`, `world::r`.
 //!
-//! An entry gives a subject rights on the object that has it; one of scope DEFAULT gives them on what is made in the object later. What no entry gives is denied.
+//! An entry grants a subject permissions on the object that the entry is attached to. An entry with the scope `DEFAULT`
+//! instead applies to the children that are created in the object later. Access is denied unless an entry grants it.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::Error;
 
-/// LIMIT: entries of one list.
+/// LIMIT: maximum number of entries in one ACL.
 pub const ACL_LENGTH_MAX: usize = 256;
-/// LIMIT: bytes of a subject's name.
+/// LIMIT: maximum length of a user or group name, in bytes.
 const NAME_LENGTH_MAX: usize = 255;
 
-/// What may be done with an object.
+/// A permission on a volume, bucket, prefix or key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u32)]
 pub enum Right {
-    /// Describe it; of a key, read its bytes too.
+    /// Read the object's metadata and, for a key, its data.
     Read = 1 << 0,
-    /// Change it; of a bucket, make keys in it.
+    /// Modify the object and, for a bucket, create keys in it.
     Write = 1 << 1,
-    /// Make it; what that needs is `Write` on what it is made in.
+    /// Create the object. In practice, creating an object requires `Write` on its parent.
     Create = 1 << 2,
-    /// See what is in it.
+    /// List the object's children.
     List = 1 << 3,
-    /// Delete it.
+    /// Delete the object.
     Delete = 1 << 4,
-    /// Read this list.
+    /// Read the object's ACL.
     ReadAcl = 1 << 5,
-    /// Change this list.
+    /// Modify the object's ACL.
     WriteAcl = 1 << 6,
 }
 
-/// The letters of rights in the order in which they are written, with their names; then `a`, all of them.
+/// The letter and name of each permission, in display order. The letter `a` stands for all of them.
 const LETTERS: [(char, Right, &str); 7] = [
     ('r', Right::Read, "READ"),
     ('w', Right::Write, "WRITE"),
@@ -49,41 +50,41 @@ impl fmt::Display for Right {
     }
 }
 
-/// A set of rights.
+/// A set of permissions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Rights(u32);
 
 impl Rights {
-    /// Every right.
+    /// The set of all permissions.
     pub const ALL: Self = Self((1 << LETTERS.len()) - 1);
 
-    /// From the bits of [`Rights::bits`]; unknown ones are dropped.
+    /// Creates a set from the value of [`Rights::bits`], ignoring unknown bits.
     pub const fn from_bits(bits: u32) -> Self {
         Self(bits & Self::ALL.0)
     }
-    /// One bit a right, as [`Right`] numbers them.
+    /// Returns the set as a bit mask of [`Right`] values.
     pub const fn bits(self) -> u32 {
         self.0
     }
-    /// Whether there are none.
+    /// Returns whether the set is empty.
     pub const fn is_empty(self) -> bool {
         self.0 == 0
     }
-    /// Whether one is among them.
+    /// Returns whether the set contains `right`.
     pub const fn has(self, right: Right) -> bool {
         self.0 & right as u32 != 0
     }
-    /// With those of another set.
+    /// Returns the union of both sets.
     #[must_use]
     pub const fn with(self, more: Self) -> Self {
         Self(self.0 | more.0)
     }
-    /// Without those of another set.
+    /// Returns this set without the permissions in `removed`.
     #[must_use]
     pub const fn without(self, less: Self) -> Self {
         Self(self.0 & !less.0)
     }
-    /// Their names; `ALL` where all are there.
+    /// Returns the names of the permissions, or only `ALL` if the set is complete.
     pub fn names(self) -> Vec<&'static str> {
         if self == Self::ALL {
             return vec!["ALL"];
@@ -113,21 +114,21 @@ impl fmt::Display for Rights {
     }
 }
 
-/// Whom an entry is about.
+/// The principal that an ACL entry applies to.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Subject {
     /// One user.
     User(String),
-    /// The users of a group.
+    /// All members of a group.
     Group(String),
-    /// Every user.
+    /// Every identified user.
     World,
-    /// Those who do not say who they are, and so everybody.
+    /// Unidentified callers, and therefore everyone.
     Anonymous,
 }
 
 impl Subject {
-    /// Ozone's name of the kind.
+    /// Returns Apache Ozone's name for this kind of subject.
     pub const fn kind(&self) -> &'static str {
         match self {
             Self::User(_) => "USER",
@@ -136,7 +137,7 @@ impl Subject {
             Self::Anonymous => "ANONYMOUS",
         }
     }
-    /// The user's or group's name.
+    /// Returns the user or group name, or an empty string for the other kinds.
     pub fn name(&self) -> &str {
         match self {
             Self::User(name) | Self::Group(name) => name,
@@ -145,24 +146,24 @@ impl Subject {
     }
 }
 
-/// What an entry counts for.
+/// The objects that an ACL entry applies to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Scope {
-    /// The object that has it.
+    /// The object that the entry is attached to.
     #[default]
     Access,
-    /// What is made in that object later.
+    /// The children that are created in that object later.
     Default,
 }
 
-/// An entry of a list.
+/// An ACL entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// To whom
+    /// The principal that receives the permissions.
     pub subject: Subject,
-    /// it gives what.
+    /// The granted permissions.
     pub rights: Rights,
-    /// Where.
+    /// Whether the entry applies to the object itself or to its future children.
     pub scope: Scope,
 }
 
@@ -177,33 +178,35 @@ impl FromStr for Entry {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        let wrong = |why: &str| Error::invalid(format!("ACL entry `{text}`: {why}; one is such as user:alice:rw"));
+        let wrong = |why: &str| Error::invalid(format!("invalid ACL entry `{text}`: {why}; example: user:alice:rw"));
         let (entry, scope) = match text.strip_suffix(']').and_then(|text| text.rsplit_once('[')) {
             None => (text, Scope::Access),
             Some((entry, "ACCESS")) => (entry, Scope::Access),
             Some((entry, "DEFAULT")) => (entry, Scope::Default),
-            Some(_) => return Err(wrong("its scope is neither ACCESS nor DEFAULT")),
+            Some(_) => return Err(wrong("the scope must be ACCESS or DEFAULT")),
         };
         let parts: Vec<&str> = entry.split(':').collect();
-        let [kind, name, letters] = parts[..] else { return Err(wrong("three parts are wanted")) };
+        let [kind, name, letters] = parts[..] else { return Err(wrong("expected TYPE:NAME:RIGHTS")) };
         if name.len() > NAME_LENGTH_MAX {
             return Err(wrong("the name is too long"));
         }
         let named = |subject: fn(String) -> Subject| match name {
-            "" => Err(wrong("a name is wanted")),
+            "" => Err(wrong("the user or group name is missing")),
             name => Ok(subject(name.to_owned())),
         };
         let unnamed = |subject| match name {
             "" | "WORLD" | "ANONYMOUS" => Ok(subject),
-            _ => Err(wrong("this kind has no name")),
+            _ => Err(wrong("world and anonymous entries must not have a name")),
         };
         let subject = match kind.to_ascii_lowercase().as_str() {
             "user" => named(Subject::User)?,
             "group" => named(Subject::Group)?,
             "world" => unnamed(Subject::World)?,
             "anonymous" => unnamed(Subject::Anonymous)?,
-            "ip" | "client_ip" => return Err(wrong("an address proves nothing behind a gateway, so none is judged")),
-            _ => return Err(wrong("its kind is none of user, group, world and anonymous")),
+            "ip" | "client_ip" => {
+                return Err(wrong("IP entries are not supported, because gateways hide client addresses"));
+            }
+            _ => return Err(wrong("the type must be user, group, world or anonymous")),
         };
         let mut rights = Rights::default();
         for letter in letters.chars() {
@@ -211,12 +214,12 @@ impl FromStr for Entry {
                 'a' => Rights::ALL,
                 _ => match LETTERS.iter().find(|(known, ..)| *known == letter) {
                     Some((_, right, _)) => rights.with((*right).into()),
-                    None => return Err(wrong("rights are letters of rwcldxy, or a for all")),
+                    None => return Err(wrong("rights must be letters from `rwcldxy`, or `a` for all")),
                 },
             };
         }
         if rights.is_empty() {
-            return Err(wrong("rights are wanted"));
+            return Err(wrong("the rights are missing"));
         }
         Ok(Self { subject, rights, scope })
     }

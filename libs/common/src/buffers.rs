@@ -1,6 +1,7 @@
-//! Memory for large payloads, used again: a fresh MiB costs as many page faults and zeroed bytes as what is read into it.
+//! A pool of reusable buffers for large payloads.
 //!
-//! All begin at a page, so that disks take and give their bytes without a copy ([`DIRECT_ALIGN`]).
+//! Reuse avoids the page faults and the zeroing of a fresh allocation, which touch as many bytes as the payload itself.
+//! All buffers are page-aligned ([`DIRECT_ALIGN`]), so direct I/O can use them without a copy.
 
 use std::ops::{Deref, DerefMut};
 
@@ -9,22 +10,22 @@ use parking_lot::Mutex;
 
 use crate::env::DIRECT_ALIGN;
 
-/// Bytes of a buffer that is kept: a payload of 1 MiB, and the two pages that its header may lie in.
+/// Size of a pooled buffer in bytes: a payload of 1 MiB, plus the two pages that its header may span.
 const KEPT_BYTES: usize = (1 << 20) + 2 * DIRECT_ALIGN;
-/// What needs less than this is allocated as it comes: it would hold too much memory.
+/// Smaller requests bypass the pool, because a pooled buffer would waste too much memory on them.
 const KEPT_FROM: usize = KEPT_BYTES / 8;
-/// LIMIT: idle buffers that are kept.
+/// LIMIT: maximum number of idle buffers in a pool.
 const IDLE_MAX: usize = 32;
 
-/// The buffers of this process.
+/// The buffer pool of this process.
 pub static PAYLOADS: Buffers = Buffers { idle: Mutex::new(Vec::new()) };
 
-/// Idle buffers.
+/// A pool of idle buffers.
 pub struct Buffers {
     idle: Mutex<Vec<Memory>>,
 }
 
-/// Bytes that begin at a page.
+/// An allocation whose usable part, from `start` on, is page-aligned.
 struct Memory {
     bytes: Vec<u8>,
     start: usize,
@@ -37,15 +38,16 @@ impl Memory {
     }
 }
 
-/// Memory to read into. What it holds at first is of no meaning: zeros, or what was read into it before.
+/// A page-aligned buffer to read into. Its initial contents are unspecified: zeros, or data from an earlier use.
 pub struct Buffer {
     memory: Memory,
     length: usize,
+    /// The pool that the buffer returns to when it is dropped, if any.
     home: Option<&'static Buffers>,
 }
 
 impl Buffers {
-    /// `length` bytes.
+    /// Returns a buffer of `length` bytes, reusing an idle one if the length is suitable.
     pub fn take(&'static self, length: usize) -> Buffer {
         if !(KEPT_FROM..=KEPT_BYTES).contains(&length) {
             return Buffer { memory: Memory::new(length), length, home: None };
@@ -56,31 +58,31 @@ impl Buffers {
 }
 
 impl Buffer {
-    /// Its bytes, to be shared and no longer changed.
+    /// Converts the buffer into immutable, shareable bytes.
     pub fn freeze(self) -> Bytes {
         Bytes::from_owner(self)
     }
 }
 
-/// Memory for a payload: what whoever asked for it has given, where that is large enough, else a buffer.
+/// The destination of a payload read: the caller's memory if it is large enough, otherwise an allocated buffer.
 pub enum Room<'a> {
-    /// The asker's own, which begins at a page.
+    /// Page-aligned memory that the caller provided.
     Given(&'a mut [u8]),
-    /// A buffer.
+    /// A buffer from [`PAYLOADS`].
     Own(Buffer),
 }
 
-/// Where a payload lies that was read.
+/// The location of a payload after it was read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Placed {
-    /// So many bytes at the begin of the memory that was given.
+    /// The payload is at the start of the caller's memory, and has this length in bytes.
     Given(usize),
-    /// In memory of its own.
+    /// The payload is in a separate buffer.
     Own(Bytes),
 }
 
 impl<'a> Room<'a> {
-    /// `length` bytes.
+    /// Uses the first `length` bytes of `provided` if it is large enough, and otherwise takes a buffer from the pool.
     pub fn new(given: Option<&'a mut [u8]>, length: usize) -> Self {
         match given.and_then(|given| given.get_mut(..length)) {
             Some(given) => Self::Given(given),
@@ -88,7 +90,7 @@ impl<'a> Room<'a> {
         }
     }
 
-    /// What was read into it, no longer to be changed.
+    /// Ends the read and returns the location of the payload.
     pub fn freeze(self) -> Placed {
         match self {
             Self::Given(given) => Placed::Given(given.len()),
@@ -118,7 +120,7 @@ impl DerefMut for Room<'_> {
 }
 
 impl Placed {
-    /// Bytes.
+    /// Returns the payload's length in bytes.
     pub fn len(&self) -> usize {
         match self {
             Self::Given(length) => *length,
@@ -126,7 +128,7 @@ impl Placed {
         }
     }
 
-    /// Whether there are none.
+    /// Returns whether the payload is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

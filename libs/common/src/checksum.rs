@@ -1,4 +1,7 @@
-//! CRC32C over fixed windows: computed by the writer, stored, returned with reads, verified by the reader.
+//! CRC32C checksums over fixed-size windows.
+//!
+//! The writer computes the checksums, the datanode stores them and returns them with reads, and the reader verifies
+//! them.
 
 #[cfg(target_arch = "x86_64")]
 mod lanes;
@@ -7,42 +10,42 @@ use crc_fast::CrcAlgorithm;
 
 use crate::limits::BYTES_PER_CHECKSUM;
 
-/// CRC32C (Castagnoli, RFC 3720) of `bytes`.
+/// Returns the CRC32C (Castagnoli, RFC 3720) of `bytes`.
 pub fn crc32c(bytes: &[u8]) -> u32 {
     crc_fast::checksum(CrcAlgorithm::Crc32Iscsi, bytes) as u32
 }
 
-/// CRC32 (IEEE 802.3) of `bytes`: for clients that ask for it; ours is [`crc32c`].
+/// Returns the CRC32 (IEEE 802.3) of `bytes`, for clients that request it. O3 itself uses [`crc32c`].
 pub fn crc32(bytes: &[u8]) -> u32 {
     crc_fast::checksum(CrcAlgorithm::Crc32IsoHdlc, bytes) as u32
 }
 
-/// CRC32C of two stretches put together, from their CRCs and the length of the second.
+/// Returns the CRC32C of two concatenated byte ranges, given their CRCs and the length of the second.
 ///
-/// The first is multiplied by x^(8 · length), as if as many zero bytes followed it, and the second added. (The library's own
-/// function squares matrices for that: 20 µs, a hundred times as much.)
+/// The first CRC is multiplied by x^(8 · length), as if that many zero bytes followed, and the second CRC is added. The
+/// equivalent function in `crc_fast` squares matrices and takes 20 µs, about a hundred times longer.
 pub const fn crc32c_combine(first: u32, second: u32, second_length: u64) -> u32 {
     multiply(first, shift(second_length)) ^ second
 }
 
-/// The polynomial, reflected: bit 31 is the coefficient of x^0.
+/// The CRC32C polynomial in reflected form: bit 31 is the coefficient of x^0.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
-/// x^0.
+/// The polynomial x^0.
 const ONE: u32 = 1 << 31;
 
-/// Product of two polynomials modulo [`POLYNOMIAL`].
+/// Returns the product of two polynomials modulo [`POLYNOMIAL`].
 const fn multiply(a: u32, b: u32) -> u32 {
     let (mut product, mut b, mut bit) = (0, b, 32);
     while bit > 0 {
         bit -= 1;
-        // Masks in place of branches: the bits are random.
+        // Use masks instead of branches, because the bits are unpredictable.
         product ^= b & 0_u32.wrapping_sub(a >> bit & 1);
         b = b >> 1 ^ POLYNOMIAL & 0_u32.wrapping_sub(b & 1);
     }
     product
 }
 
-/// x^(8 · 2^k) by k.
+/// The powers x^(8 · 2^k), indexed by k.
 const POWERS: [u32; 64] = {
     let mut powers = [ONE >> 8; 64];
     let mut k = 1;
@@ -53,7 +56,7 @@ const POWERS: [u32; 64] = {
     powers
 };
 
-/// x^(8 · length).
+/// Returns x^(8 · length), the factor that shifts a CRC by `length` bytes.
 const fn shift(length: u64) -> u32 {
     let (mut power, mut rest) = (ONE, length);
     while rest > 0 {
@@ -63,15 +66,16 @@ const fn shift(length: u64) -> u32 {
     power
 }
 
-/// What a whole window shifts by.
+/// The factor that shifts a CRC by one full window.
 const WINDOW_SHIFT: u32 = shift(BYTES_PER_CHECKSUM as u64);
 
-/// CRC32C of each window of [`BYTES_PER_CHECKSUM`] bytes; the last may be shorter. Empty for no bytes.
+/// Returns the CRC32C of each window of [`BYTES_PER_CHECKSUM`] bytes. The last window may be shorter, and empty input
+/// has no windows.
 pub fn windows(bytes: &[u8]) -> Vec<u32> {
     windows_of_size(bytes, BYTES_PER_CHECKSUM)
 }
 
-/// The same of windows of `size` bytes, at least 1.
+/// Returns the CRC32C of each window of `size` bytes. `size` must be at least 1.
 pub fn windows_of_size(bytes: &[u8], size: usize) -> Vec<u32> {
     let mut crcs = Vec::with_capacity(bytes.len().div_ceil(size));
     #[cfg(target_arch = "x86_64")]
@@ -80,7 +84,7 @@ pub fn windows_of_size(bytes: &[u8], size: usize) -> Vec<u32> {
     crcs
 }
 
-/// [`windows`] of bytes in pieces that end anywhere.
+/// Returns the [`windows`] of the concatenated `fragments`, which need not end at window boundaries.
 pub fn windows_of_pieces<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Vec<u32> {
     let mut crcs: Vec<u32> = Vec::new();
     let mut length = 0_usize;
@@ -96,7 +100,9 @@ pub fn windows_of_pieces<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Vec<
     crcs
 }
 
-/// The first window of `bytes` that is not what `crcs` says, or `crcs.len()` where the counts differ.
+/// Returns the index of the first window of `bytes` that does not match `crcs`, or `None` if all match.
+///
+/// Returns `crcs.len()` if the number of windows differs from the number of checksums.
 pub fn first_mismatch(bytes: &[u8], crcs: &[u32]) -> Option<usize> {
     if bytes.len().div_ceil(BYTES_PER_CHECKSUM) != crcs.len() {
         return Some(crcs.len());
@@ -104,7 +110,7 @@ pub fn first_mismatch(bytes: &[u8], crcs: &[u32]) -> Option<usize> {
     windows(bytes).iter().zip(crcs).position(|(is, said)| is != said)
 }
 
-/// CRC32C of `length` bytes from the CRCs of their windows.
+/// Returns the CRC32C of `length` bytes, given the CRCs of their windows.
 pub fn combine_windows(crcs: &[u32], length: u64) -> u32 {
     let mut rest = length;
     crcs.iter().fold(0, |whole, crc| {
@@ -123,20 +129,26 @@ mod tests {
 
     proptest! {
         #[test]
-        fn combining_is_computing_over_both(bytes in prop::collection::vec(any::<u8>(), 0..3000), at in 0..3000_usize) {
+        fn combined_crc_equals_crc_of_concatenation(
+            bytes in prop::collection::vec(any::<u8>(), 0..3000),
+            at in 0..3000_usize,
+        ) {
             let (first, second) = bytes.split_at(at.min(bytes.len()));
             prop_assert_eq!(crc32c_combine(crc32c(first), crc32c(second), second.len() as u64), crc32c(&bytes));
         }
 
         #[test]
-        fn windows_of_any_size_are_summed_as_each_alone(bytes in prop::collection::vec(any::<u8>(), 0..3000), size in 1..70_usize) {
+        fn window_crcs_equal_individual_crcs(
+            bytes in prop::collection::vec(any::<u8>(), 0..3000),
+            size in 1..70_usize,
+        ) {
             for size in [size, 8 * size] {
                 prop_assert_eq!(windows_of_size(&bytes, size), bytes.chunks(size).map(crc32c).collect::<Vec<_>>());
             }
         }
 
         #[test]
-        fn pieces_have_the_windows_of_the_whole(cuts in prop::collection::vec(0..100_000_usize, 0..8)) {
+        fn fragmentation_does_not_change_window_crcs(cuts in prop::collection::vec(0..100_000_usize, 0..8)) {
             let bytes: Vec<u8> = (0..100_000_u32).map(|i| ((i * 7) >> 3) as u8).collect();
             let mut cuts = cuts;
             cuts.sort_unstable();
@@ -150,11 +162,12 @@ mod tests {
             prop_assert_eq!(windows_of_pieces(pieces), windows(&bytes));
         }
 
-        /// Against the library's own, for lengths that no test would compute over.
+        /// Compares with `crc_fast`, which covers lengths that are too large to checksum in a test.
         #[test]
-        fn any_length_shifts_right(first: u32, second: u32, length in prop_oneof![0..1_u64 << 20, 0..u64::MAX >> 4]) {
-            let theirs = crc_fast::checksum_combine(CrcAlgorithm::Crc32Iscsi, u64::from(first), u64::from(second), length);
-            prop_assert_eq!(u64::from(crc32c_combine(first, second, length)), theirs);
+        fn combine_matches_crc_fast(first: u32, second: u32, length in prop_oneof![0..1_u64 << 20, 0..u64::MAX >> 4]) {
+            let expected =
+                crc_fast::checksum_combine(CrcAlgorithm::Crc32Iscsi, u64::from(first), u64::from(second), length);
+            prop_assert_eq!(u64::from(crc32c_combine(first, second, length)), expected);
         }
     }
 

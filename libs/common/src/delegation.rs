@@ -1,6 +1,7 @@
-//! Hadoop's delegation tokens in the forms that its clients read; docs/internals/formats/delegation-token.md has the bytes.
+//! Hadoop delegation tokens, in the formats that Hadoop clients read.
 //!
-//! A token is an [`Identifier`], which anybody may see, and a password. Which tokens are valid is known to the key-space manager only.
+//! A token consists of a public [`Identifier`] and a password. Only the OM knows which tokens are valid.
+//! `docs/internals/formats/delegation-token.md` specifies the encoding.
 
 use std::fmt;
 
@@ -11,38 +12,38 @@ use ring::hmac;
 
 use crate::{Error, ErrorCode, Result};
 
-/// The kind of token that clients of `hdfs://` and `ofs://` look for.
+/// The token kind that `hdfs://` and `ofs://` clients select.
 pub const HDFS_KIND: &str = "HDFS_DELEGATION_TOKEN";
-/// The kind that clients of `webhdfs://` look for.
+/// The token kind that `webhdfs://` clients select.
 pub const WEBHDFS_KIND: &str = "WEBHDFS delegation";
 
 /// The first byte of an identifier.
 const IDENTIFIER_VERSION: u8 = 0;
-/// How a credentials file in Writable format begins.
+/// The magic bytes and version at the start of a credentials file in Hadoop's Writable format.
 const FILE_HEAD: &[u8] = b"HDTS\0";
-/// A number above 127 begins with this byte less the count of its bytes.
+/// A number above 127 is prefixed with this value minus the number's length in bytes.
 const LONG_NUMBER: u8 = 0x90;
 
-/// What a token says: Hadoop's `AbstractDelegationTokenIdentifier`.
+/// The public part of a token, equivalent to Hadoop's `AbstractDelegationTokenIdentifier`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Identifier {
-    /// As whom its holder acts.
+    /// The user that the token's holder acts as.
     pub owner: String,
-    /// Who may renew it; empty = nobody.
+    /// The user who may renew the token. If empty, the token cannot be renewed.
     pub renewer: String,
-    /// UTC.
+    /// The issue time, in milliseconds since the Unix epoch.
     pub issued_ms: u64,
-    /// UTC: no renewal reaches beyond.
+    /// The latest expiry that a renewal can set, in milliseconds since the Unix epoch.
     pub expires_max_ms: u64,
-    /// Tells tokens of the same moment apart; Java reads at most 31 bits.
+    /// Distinguishes tokens that have the same issue time. Java clients read at most 31 bits.
     pub sequence: u64,
 }
 
 impl Identifier {
-    /// Encodes it.
+    /// Encodes the identifier in Hadoop's Writable format.
     pub fn encode(&self) -> Bytes {
         let mut out = vec![IDENTIFIER_VERSION];
-        // There is no real user behind a proxy, and no master key.
+        // O3 has no proxy users or master keys, so the real user is empty and the master key ID is 0.
         for name in [self.owner.as_str(), self.renewer.as_str(), ""] {
             put_bytes(&mut out, name.as_bytes());
         }
@@ -52,12 +53,12 @@ impl Identifier {
         out.into()
     }
 
-    /// Decodes one, which proves nothing.
+    /// Decodes an identifier without authenticating it.
     ///
     /// # Errors
-    /// `InvalidToken`.
+    /// `InvalidToken` if the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self> {
-        let from = &mut bytes.strip_prefix(&[IDENTIFIER_VERSION]).ok_or_else(|| malformed("an unknown version"))?;
+        let from = &mut bytes.strip_prefix(&[IDENTIFIER_VERSION]).ok_or_else(|| malformed("unknown version"))?;
         let (owner, renewer, _real_user) = (take_text(from)?, take_text(from)?, take_text(from)?);
         let (issued_ms, expires_max_ms, sequence) = (take_number(from)?, take_number(from)?, take_number(from)?);
         Ok(Self { owner, renewer, issued_ms, expires_max_ms, sequence })
@@ -70,33 +71,34 @@ impl fmt::Display for Identifier {
     }
 }
 
-/// A token as a client keeps it. It has no `Debug` form, which keeps the password out of logs.
+/// A token as a client stores it. The type does not implement `Debug`, which keeps the password out of logs.
 #[derive(Clone)]
 pub struct Token {
     /// An encoded [`Identifier`].
     pub identifier: Bytes,
-    /// The secret.
+    /// The secret that authenticates the token's holder.
     pub password: Bytes,
-    /// Clients choose a token by kind and service; servers look at neither.
+    /// The token kind, such as [`HDFS_KIND`]. Clients select a token by kind and service; servers ignore both.
     pub kind: String,
-    /// The server that it is for, usually `IP:PORT`.
+    /// The server that the token is for, usually `IP:PORT`.
     pub service: String,
 }
 
 impl Token {
-    /// Encodes it for WebHDFS.
+    /// Encodes the token as a WebHDFS URL parameter.
     pub fn to_url_string(&self) -> String {
         let mut out = Vec::new();
         self.put(&mut out);
         BASE64_URL_SAFE_NO_PAD.encode(out)
     }
 
-    /// Decodes a parameter of WebHDFS.
+    /// Decodes a token from a WebHDFS URL parameter.
     ///
     /// # Errors
-    /// `InvalidToken`.
+    /// `InvalidToken` if the text is malformed.
     pub fn from_url_string(text: &str) -> Result<Self> {
-        let bytes = BASE64_URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).map_err(|_| malformed("not Base64"))?;
+        let bytes =
+            BASE64_URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).map_err(|_| malformed("invalid Base64"))?;
         Self::take(&mut bytes.as_slice())
     }
 
@@ -112,7 +114,7 @@ impl Token {
     }
 }
 
-/// Encodes a credentials file, as `HADOOP_TOKEN_FILE_LOCATION` names one.
+/// Encodes tokens as a credentials file, the kind of file that `HADOOP_TOKEN_FILE_LOCATION` points to.
 pub fn encode_credentials(tokens: &[Token]) -> Vec<u8> {
     let mut out = FILE_HEAD.to_vec();
     put_number(&mut out, tokens.len() as u64);
@@ -120,7 +122,7 @@ pub fn encode_credentials(tokens: &[Token]) -> Vec<u8> {
         put_bytes(&mut out, token.service.as_bytes());
         token.put(&mut out);
     }
-    // No secret keys follow.
+    // The file ends with the number of secret keys, which is always 0.
     put_number(&mut out, 0);
     out
 }
@@ -128,9 +130,10 @@ pub fn encode_credentials(tokens: &[Token]) -> Vec<u8> {
 /// Decodes the tokens of a credentials file.
 ///
 /// # Errors
-/// `InvalidToken`.
+/// `InvalidToken` if the file is malformed.
 pub fn decode_credentials(file: &[u8]) -> Result<Vec<Token>> {
-    let from = &mut file.strip_prefix(FILE_HEAD).ok_or_else(|| malformed("no credentials file in Writable format"))?;
+    let from =
+        &mut file.strip_prefix(FILE_HEAD).ok_or_else(|| malformed("not a credentials file in Writable format"))?;
     let mut tokens = Vec::new();
     for _ in 0..take_number(from)? {
         let _alias = take_bytes(from)?;
@@ -139,12 +142,12 @@ pub fn decode_credentials(file: &[u8]) -> Result<Vec<Token>> {
     Ok(tokens)
 }
 
-/// Compares a secret with what a client offers, in a time that does not depend on where they differ.
+/// Compares a secret with the value that a client provided, in constant time.
 ///
 /// # Errors
-/// `InvalidToken`.
+/// `InvalidToken` if the values differ.
 pub fn verify_secret(secret: &[u8], offered: &[u8]) -> Result<()> {
-    // `ring` compares in constant time only as a part of verifying, for which any key will do.
+    // `ring` exposes constant-time comparison only through HMAC verification. The key is irrelevant here.
     let key = hmac::Key::new(hmac::HMAC_SHA256, &[]);
     hmac::verify(&key, secret, hmac::sign(&key, offered).as_ref())
         .map_err(|_| Error::new(ErrorCode::InvalidToken, "the token's password does not match"))
@@ -168,7 +171,7 @@ fn take_number(from: &mut &[u8]) -> Result<u64> {
         Ok(first @ 0x88..LONG_NUMBER) => from.try_get_uint(usize::from(LONG_NUMBER - first)).ok(),
         _ => None,
     };
-    number.ok_or_else(|| malformed("a number is negative or cut short"))
+    number.ok_or_else(|| malformed("a number is negative or truncated"))
 }
 
 fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
@@ -179,20 +182,20 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 fn take_bytes(from: &mut &[u8]) -> Result<Bytes> {
     let length = take_number(from)?;
     if length > from.len() as u64 {
-        return Err(malformed("a field is cut short"));
+        return Err(malformed("a field is truncated"));
     }
     Ok(from.copy_to_bytes(length as usize))
 }
 
 fn take_text(from: &mut &[u8]) -> Result<String> {
-    String::from_utf8(take_bytes(from)?.to_vec()).map_err(|_| malformed("a name is not UTF-8"))
+    String::from_utf8(take_bytes(from)?.to_vec()).map_err(|_| malformed("a name is not valid UTF-8"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Written by Hadoop's own classes.
+    /// A credentials file written by Hadoop's own classes.
     const FILE: &[u8] = include_bytes!("../corpus/credentials/hadoop");
 
     #[test]

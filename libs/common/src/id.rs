@@ -1,4 +1,4 @@
-//! Identifiers. Each is a type of its own, so that no two can be swapped by mistake.
+//! Identifiers. Each has its own type, so that the compiler rejects mixing them up.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,57 +6,58 @@ use std::str::FromStr;
 use crate::env::Rng;
 use crate::{Error, ErrorCode};
 
-/// Number of bits of a block id that number the block inside its container.
+/// Number of low bits of a block ID that identify the block within its container.
 pub const LOCAL_BITS: u32 = 24;
-/// Number of bits of a container id. The top bit of a block id stays 0: HDFS takes negative ids for striped blocks.
+/// Number of bits in a container ID. The top bit of a block ID stays 0, because HDFS treats negative IDs as striped
+/// blocks.
 pub const CONTAINER_BITS: u32 = 39;
-/// The highest local number of a block.
+/// The highest local number that a block can have within its container.
 pub const LOCAL_MAX: u32 = (1 << LOCAL_BITS) - 1;
 
-/// A container: the unit of replication. 39 bits, from 1.
+/// The ID of a container, the unit of replication. IDs have 39 bits and start at 1.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ContainerId(u64);
 
 impl ContainerId {
-    /// Takes a number; `None` where it is 0 or has more than 39 bits.
+    /// Creates an ID, or returns `None` if `id` is 0 or does not fit in 39 bits.
     pub const fn new(id: u64) -> Option<Self> {
         if id == 0 || id >> CONTAINER_BITS != 0 { None } else { Some(Self(id)) }
     }
-    /// The number.
+    /// Returns the ID as a number.
     pub const fn get(self) -> u64 {
         self.0
     }
-    /// The block with local number 0.
+    /// Returns the ID of this container's block with local number 0.
     pub const fn first_block(self) -> BlockId {
         BlockId(self.0 << LOCAL_BITS)
     }
-    /// The block `local` of this container; `None` where `local` has more than 24 bits.
+    /// Returns the ID of this container's block `local`, or `None` if `local` does not fit in 24 bits.
     pub const fn block(self, local: u32) -> Option<BlockId> {
         if local > LOCAL_MAX { None } else { Some(BlockId(self.0 << LOCAL_BITS | local as u64)) }
     }
 }
 
-/// A block: part of a key inside one container. `0 ‖ container (39 bits) ‖ local (24 bits)`.
+/// The ID of a block, the part of a key within one container. Layout: `0 ‖ container (39 bits) ‖ local (24 bits)`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BlockId(u64);
 
 impl BlockId {
-    /// Takes a number; `None` where its container is not a valid one.
+    /// Creates an ID, or returns `None` if the container part of `id` is invalid.
     pub const fn new(id: u64) -> Option<Self> {
         match ContainerId::new(id >> LOCAL_BITS) {
             Some(_) => Some(Self(id)),
             None => None,
         }
     }
-    /// The number.
+    /// Returns the ID as a number.
     pub const fn get(self) -> u64 {
         self.0
     }
-    /// The container it lies in.
+    /// Returns the container that stores the block.
     pub const fn container(self) -> ContainerId {
         ContainerId(self.0 >> LOCAL_BITS)
     }
-    /// Its number inside the container.
+    /// Returns the block's number within its container.
     pub const fn local(self) -> u32 {
         (self.0 & LOCAL_MAX as u64) as u32
     }
@@ -94,7 +95,7 @@ macro_rules! u64_id {
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
         pub struct $t(pub u64);
         impl $t {
-            /// The number.
+            /// Returns the ID as a number.
             pub const fn get(self) -> u64 {
                 self.0
             }
@@ -103,31 +104,31 @@ macro_rules! u64_id {
 }
 
 u64_id!(
-    /// A bucket's number; the leading part of every row below it. The top 16 bits name its shard.
+    /// The ID of a bucket, which prefixes the keys of all the bucket's rows. The top 16 bits are its namespace shard.
     BucketId,
-    /// A directory of a FILE_SYSTEM_OPTIMIZED bucket; 0 is the bucket's own. It stays when the directory is renamed.
+    /// The ID of a directory in a `FILE_SYSTEM_OPTIMIZED` bucket; 0 is the root. A rename does not change the ID.
     DirectoryId,
-    /// A block grant.
+    /// The ID of a block grant.
     GrantId,
-    /// A version of a key: grows with every change of the bucket's shard, never reused.
+    /// The generation of a key. Generations increase with every change to the bucket's shard and are never reused.
     Generation
 );
 number_display!(ContainerId, BucketId, DirectoryId, GrantId, Generation);
 
 impl DirectoryId {
-    /// The bucket's own directory.
+    /// The root directory of a bucket.
     pub const ROOT: Self = Self(0);
 }
 
-/// Bits of a bucket's id below its shard.
+/// Number of bits of a bucket ID below the shard number.
 const SHARD_SHIFT: u32 = 48;
 
 impl BucketId {
-    /// The id of a bucket of `shard`; of `number` the lower 48 bits count.
+    /// Creates the ID of a bucket in `shard` from the low 48 bits of `number`.
     pub const fn in_shard(shard: u16, number: u64) -> Self {
         Self((shard as u64) << SHARD_SHIFT | number & ((1 << SHARD_SHIFT) - 1))
     }
-    /// The shard to which it belongs for ever.
+    /// Returns the bucket's namespace shard, which never changes.
     pub const fn shard(self) -> u16 {
         (self.0 >> SHARD_SHIFT) as u16
     }
@@ -139,17 +140,21 @@ macro_rules! uuid_id {
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub struct $t([u8; 16]);
         impl $t {
-            /// Takes 16 bytes.
+            /// Creates an ID from its 16 bytes.
             pub const fn from_bytes(bytes: [u8; 16]) -> Self {
                 Self(bytes)
             }
-            /// Takes bytes from the wire; an error names the type and the length found.
+            /// Decodes an ID from its wire form.
+            ///
+            /// # Errors
+            /// `InvalidArgument` unless `bytes` has exactly 16 bytes.
             pub fn from_slice(bytes: &[u8]) -> Result<Self, Error> {
                 bytes.try_into().map(Self).map_err(|_| {
-                    Error::new(ErrorCode::InvalidArgument, format!("{} of {} bytes; 16 are needed", stringify!($t), bytes.len()))
+                    let message = format!("invalid {}: expected 16 bytes, got {}", stringify!($t), bytes.len());
+                    Error::new(ErrorCode::InvalidArgument, message)
                 })
             }
-            /// Draws a new one (UUID version 4).
+            /// Generates a random ID (UUID version 4).
             pub fn random(rng: &dyn Rng) -> Self {
                 let mut bytes = [0; 16];
                 rng.fill(&mut bytes);
@@ -157,7 +162,7 @@ macro_rules! uuid_id {
                 bytes[8] = bytes[8] & 0x3f | 0x80;
                 Self(bytes)
             }
-            /// The bytes.
+            /// Returns the ID's 16 bytes.
             pub const fn as_bytes(&self) -> &[u8; 16] {
                 &self.0
             }
@@ -183,7 +188,8 @@ macro_rules! uuid_id {
             fn from_str(text: &str) -> Result<Self, Error> {
                 let digits: String = text.chars().filter(|c| *c != '-').collect();
                 let bytes = hex::decode(&digits).map_err(|_| {
-                    Error::new(ErrorCode::InvalidArgument, format!("`{text}` is no {}: 32 hexadecimal digits are needed", stringify!($t)))
+                    let message = format!("invalid {} `{text}`: expected 32 hexadecimal digits", stringify!($t));
+                    Error::new(ErrorCode::InvalidArgument, message)
                 })?;
                 Self::from_slice(&bytes)
             }
@@ -192,18 +198,20 @@ macro_rules! uuid_id {
 }
 
 uuid_id!(
-    /// A cluster: roles of different clusters refuse each other.
+    /// The ID of a cluster. Roles reject connections from other clusters.
     ClusterId,
-    /// A datanode, kept in its data folder.
+    /// The ID of a datanode, stored in its data directory.
     DatanodeId,
-    /// A disk volume of a datanode, kept on that disk.
+    /// The ID of a datanode's disk volume, stored on that disk.
     DiskVolumeId,
-    /// One incarnation of a client process: with a sequence number it names a call for ever.
+    /// The ID of one run of a client process. Together with a sequence number, it uniquely identifies a call.
     ClientId
 );
 
 impl ClientId {
-    /// Makes one that carries the time of its birth (UUID version 7), by which an expired session is told from a new one.
+    /// Generates an ID that embeds its creation time (UUID version 7).
+    ///
+    /// Servers use that time to distinguish an expired session from a new one.
     pub fn fresh(now_ms: u64, rng: &dyn Rng) -> Self {
         let Self(mut bytes) = Self::random(rng);
         bytes[..6].copy_from_slice(&now_ms.to_be_bytes()[2..]);
@@ -211,7 +219,8 @@ impl ClientId {
         Self(bytes)
     }
 
-    /// When it was made by its maker's clock, UTC milliseconds; `None` where it does not carry that.
+    /// Returns the creation time by the client's clock, in milliseconds since the Unix epoch, or `None` if the ID does
+    /// not embed a time.
     pub fn born_ms(&self) -> Option<u64> {
         let mut time = [0; 8];
         time[2..].copy_from_slice(&self.0[..6]);

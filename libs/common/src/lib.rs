@@ -1,8 +1,9 @@
-//! Domain types that every part of O3 shares, and the seams to the outside world.
+//! Domain types shared by all O3 crates, and the traits through which O3 accesses its environment.
 //!
-//! Values are checked where they are made ([`name`], [`id`], [`replication`]) and valid ever after. Everything a test or a
-//! simulation must be able to replace (clock, randomness, disk) is a trait in [`env`]; nothing else in the workspace
-//! reads the time, draws random numbers or opens files that hold users' data.
+//! Values are validated when they are constructed ([`name`], [`id`], [`replication`]), so other code can assume that
+//! they are valid. The clock, randomness and the disk are traits in [`env`], so that tests and the simulator can
+//! replace them. No other code in the workspace reads the time, generates random numbers or opens files that contain
+//! user data.
 
 pub mod acl;
 pub mod backoff;

@@ -1,21 +1,21 @@
-//! What disk volumes are on.
+//! The storage media of disk volumes.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::Error;
 
-/// A class of media.
+/// A type of storage medium.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Media {
-    /// Flash: any place is read as fast as the next.
+    /// Flash storage, with fast random access.
     Ssd,
-    /// Spinning disks, and what nobody knows.
+    /// Spinning disks, and disks of unknown type.
     Hdd,
 }
 
 impl Media {
-    /// Every class there is.
+    /// All media types.
     pub const ALL: [Self; 2] = [Self::Ssd, Self::Hdd];
 }
 
@@ -30,12 +30,12 @@ impl fmt::Display for Media {
 
 impl FromStr for Media {
     type Err = Error;
-    /// In any case; `DISK` is HDFS's word for HDD.
+    /// Parses a media type, ignoring case. `DISK` is HDFS's name for HDD.
     fn from_str(text: &str) -> Result<Self, Error> {
         match text.to_ascii_uppercase().as_str() {
             "SSD" => Ok(Self::Ssd),
             "HDD" | "DISK" => Ok(Self::Hdd),
-            _ => Err(Error::invalid(format!("media `{text}`: SSD and HDD are known"))),
+            _ => Err(Error::invalid(format!("invalid media type `{text}`: expected SSD or HDD"))),
         }
     }
 }

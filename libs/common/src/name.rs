@@ -1,6 +1,6 @@
-//! Names of volumes, buckets and keys: parsed once, valid ever after.
+//! Volume, bucket and key names, validated on construction.
 //!
-//! Volume and bucket names follow S3's bucket rules. Keys are opaque bytes that never become file paths.
+//! Volume and bucket names follow S3's bucket naming rules. Keys are opaque bytes and are never used as file paths.
 
 use std::fmt;
 
@@ -9,27 +9,27 @@ use bytes::Bytes;
 use crate::limits::{NAME_LENGTH_MAX, NAME_LENGTH_MIN, PATH_LENGTH_MAX};
 use crate::{Error, ErrorCode};
 
-/// Says what is wrong with a volume's or bucket's name, if anything is.
+/// Validates a volume or bucket name. The error is the rule that the name violates.
 ///
-/// Rules (S3, "Bucket naming rules"): 3 to 63 characters of `a-z`, `0-9`, `.` and `-`; first and last a letter or digit; no
-/// two dots together, no dot beside a hyphen; not shaped like an IPv4 address.
+/// S3's "Bucket naming rules" require 3 to 63 characters from `a-z`, `0-9`, `.` and `-`. The first and last must be a
+/// letter or digit, a dot must not be next to another dot or a hyphen, and the name must not look like an IPv4 address.
 fn check(name: &str) -> Result<(), &'static str> {
     let bytes = name.as_bytes();
     if !(NAME_LENGTH_MIN..=NAME_LENGTH_MAX).contains(&bytes.len()) {
-        return Err("it must have 3 to 63 characters");
+        return Err("must have 3 to 63 characters");
     }
     if !bytes.iter().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'-')) {
         return Err("only a-z, 0-9, '.' and '-' are allowed");
     }
     let edge = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
     if !edge(bytes[0]) || !edge(bytes[bytes.len() - 1]) {
-        return Err("it must begin and end with a letter or a digit");
+        return Err("must begin and end with a letter or a digit");
     }
     if ["..", ".-", "-."].iter().any(|pair| name.contains(pair)) {
-        return Err("'.' must stand between letters or digits");
+        return Err("'.' must be between letters or digits");
     }
     if name.split('.').count() == 4 && name.split('.').all(|part| part.parse::<u8>().is_ok()) {
-        return Err("it must not look like an IP address");
+        return Err("must not look like an IP address");
     }
     Ok(())
 }
@@ -40,15 +40,21 @@ macro_rules! name {
         #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub struct $t(String);
         impl $t {
-            /// Takes a name; the error says which rule it breaks.
+            /// Validates a name.
+            ///
+            /// # Errors
+            /// `InvalidVolumeName` or `InvalidBucketName`, with the rule that the name violates.
             pub fn new(name: impl Into<String>) -> Result<Self, Error> {
                 let name = name.into();
                 match check(&name) {
                     Ok(()) => Ok(Self(name)),
-                    Err(rule) => Err(Error::new(ErrorCode::$code, format!(concat!($what, " name `{}`: {}"), name.escape_debug(), rule))),
+                    Err(rule) => {
+                        let message = format!(concat!("invalid ", $what, " name `{}`: {}"), name.escape_debug(), rule);
+                        Err(Error::new(ErrorCode::$code, message))
+                    }
                 }
             }
-            /// The name.
+            /// Returns the name as a string.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -67,23 +73,24 @@ macro_rules! name {
 }
 
 name!(
-    /// A volume: the top level of the namespace.
+    /// The name of a volume, the top level of the namespace.
     VolumeName, "volume", InvalidVolumeName
 );
 name!(
-    /// A bucket of a volume.
+    /// The name of a bucket within a volume.
     BucketName, "bucket", InvalidBucketName
 );
 
-/// The volume of buckets that are made over S3.
+/// The volume that contains the buckets created through S3.
 pub const S3_VOLUME: &str = "s3v";
 
-/// The extended attribute that holds a POSIX ACL, as text.
+/// The extended attribute that stores a POSIX ACL as text.
 pub const POSIX_ACL: &str = "system.posix_acl";
 
-/// Splits `DIR/.snapshot/NAME/REST` at its first part `.snapshot` into `DIR/`, `NAME` and `REST`, each of which may be empty.
+/// Splits `DIR/.snapshot/NAME/REST` at its first `.snapshot` component into `DIR/`, `NAME` and `REST`.
 ///
-/// Whoever resolves such a path and whoever judges access to it must read it alike: both use this.
+/// Each of the three may be empty. Returns `None` if the path has no such component. Path resolution and authorization
+/// both use this function, because they must interpret a path identically.
 pub fn split_snapshot(path: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
     let is_slash = |byte: &u8| *byte == b'/';
     let above = path.split(is_slash).take_while(|part| *part != b".snapshot");
@@ -92,14 +99,18 @@ pub fn split_snapshot(path: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
     Some((directory, parts.next().unwrap_or_default(), parts.next().unwrap_or_default()))
 }
 
-/// A key or path: 1 to 8,000 opaque bytes. Ordered by bytes, which is the order of listings.
+/// A key or path of 1 to 8,000 opaque bytes. Keys are ordered bytewise, as in listings.
 ///
-/// A new one may have 1,024 bytes at most, which the OM sees to: what was in a directory must be found where a rename took it.
+/// The OM limits new keys to 1,024 bytes. This type allows more, because a key must remain accessible after a directory
+/// rename has lengthened its path.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyName(Bytes);
 
 impl KeyName {
-    /// Takes a key; refused where it is empty or longer than 8,000 bytes.
+    /// Validates a key.
+    ///
+    /// # Errors
+    /// `InvalidKeyName` if the key is empty or longer than 8,000 bytes.
     pub fn new(key: impl Into<Bytes>) -> Result<Self, Error> {
         let key = key.into();
         if key.is_empty() {
@@ -108,16 +119,16 @@ impl KeyName {
         if key.len() > PATH_LENGTH_MAX {
             return Err(Error::new(
                 ErrorCode::InvalidKeyName,
-                format!("a key of {} bytes; at most {PATH_LENGTH_MAX} are allowed", key.len()),
+                format!("key length of {} bytes exceeds the maximum of {PATH_LENGTH_MAX}", key.len()),
             ));
         }
         Ok(Self(key))
     }
-    /// The bytes.
+    /// Returns the key's bytes.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
-    /// The bytes, shared.
+    /// Returns a reference-counted handle to the key's bytes.
     pub fn to_shared(&self) -> Bytes {
         self.0.clone()
     }
@@ -134,7 +145,7 @@ impl fmt::Debug for KeyName {
     }
 }
 
-/// The name of a user's directory in the trash.
+/// Returns the name of a user's directory in the trash.
 pub fn trash_home(user: &str) -> String {
     match user {
         "" => "anonymous".to_owned(),

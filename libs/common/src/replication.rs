@@ -1,4 +1,4 @@
-//! How bytes are kept from being lost: as copies, or erasure-coded. In Ozone's words.
+//! Replication configs: whether data is replicated or erasure-coded. The names follow Apache Ozone.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,28 +7,30 @@ use crate::Error;
 use crate::media::Media;
 use crate::scheme::{Code, Scheme};
 
-/// How many bytes more than its own a block takes, so that some may be lost.
+/// The form of redundancy that protects a block against data loss.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub enum Redundancy {
-    /// One copy.
+    /// One replica.
     One,
-    /// Three copies.
+    /// Three replicas.
     #[default]
     Three,
-    /// Shards of data and parity, each on a datanode of its own.
+    /// Data and parity shards, each on a different datanode.
     Ec(Scheme),
-    /// What is too small for shards, of a bucket that has such: one copy more than the code may lose shards. No bucket is of this kind by itself.
+    /// Blocks of an erasure-coded bucket that are too small to split into shards. They are replicated `p + 1` times, so
+    /// they tolerate as many failures as the code. A bucket cannot be configured with this variant.
     EcSmall(Scheme),
-    /// Those small blocks once their container has rested: each whole on one datanode, with parity of many of them on others. No bucket is of this kind either.
+    /// `EcSmall` blocks after their idle container was packed. Each block is stored whole on one datanode, and other
+    /// datanodes store parity computed across many blocks. A bucket cannot be configured with this variant.
     EcPacked(Scheme),
 }
 
-/// A replication config: how bytes are kept from being lost, and on what.
+/// A replication config: the redundancy of the data, and the preferred storage medium.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Replication {
-    /// As copies, or as shards.
+    /// Whether the data is replicated or erasure-coded.
     pub redundancy: Redundancy,
-    /// What they lie on, where enough datanodes have such disks with room; any disk, where that is `None`.
+    /// The medium to use if enough datanodes have such disks with free space. `None` allows any disk.
     pub media: Option<Media>,
 }
 
@@ -38,21 +40,22 @@ impl From<Redundancy> for Replication {
     }
 }
 
-/// Stored numbers of these begin here.
+/// The first stored number of each erasure-coded variant. The scheme's number is added to it.
 const EC: u32 = 16;
 const EC_SMALL: u32 = 32;
 const EC_PACKED: u32 = 48;
-/// Added where a medium is named. A number stays below 256: keys have a byte for it.
+/// Added to the stored number if the config specifies a medium. The sum must stay below 256, because row keys store it
+/// in one byte.
 const SSD: u32 = 64;
 const HDD: u32 = 128;
 
 impl Replication {
-    /// One copy, anywhere.
+    /// One replica, on any medium.
     pub const ONE: Self = Self { redundancy: Redundancy::One, media: None };
-    /// Three copies, anywhere.
+    /// Three replicas, on any medium.
     pub const THREE: Self = Self { redundancy: Redundancy::Three, media: None };
 
-    /// How many replicas a container of it has: copies, or shards.
+    /// Returns the number of replicas of a container, counting each shard as a replica.
     pub const fn replicas(self) -> usize {
         match self.redundancy {
             Redundancy::One => 1,
@@ -61,35 +64,40 @@ impl Replication {
             Redundancy::EcSmall(scheme) => scheme.code().parity() + 1,
         }
     }
-    /// With how few replicas a write may still be acknowledged; the rest is repaired later. A code's promise is about what may be lost afterwards.
+    /// Returns the minimum number of replicas that must store a write before it is acknowledged.
+    ///
+    /// Missing replicas are repaired later. Erasure-coded writes need all replicas, because the code guarantees a
+    /// number of failures that the data survives after the write.
     pub const fn min_replicas(self) -> usize {
         match self.redundancy {
             Redundancy::Three => 2,
             _ => self.replicas(),
         }
     }
-    /// How few replicas give back all bytes.
+    /// Returns the minimum number of replicas from which all data can be read.
     pub const fn readable_from(self) -> usize {
         match self.redundancy {
             Redundancy::One | Redundancy::Three | Redundancy::EcSmall(_) => 1,
             Redundancy::Ec(scheme) | Redundancy::EcPacked(scheme) => scheme.code().data(),
         }
     }
-    /// How its small blocks are kept.
+    /// Returns the config under which small blocks of this config are stored.
     pub const fn small(self) -> Self {
         match self.redundancy {
             Redundancy::Ec(scheme) => Self { redundancy: Redundancy::EcSmall(scheme), media: self.media },
             _ => self,
         }
     }
-    /// How its replicas are shards, where they are: each member has a place that no other can take.
+    /// Returns the erasure coding scheme if the replicas are shards. In that case, each member datanode has a fixed
+    /// shard index, and members are not interchangeable.
     pub const fn scheme(self) -> Option<Scheme> {
         match self.redundancy {
             Redundancy::Ec(scheme) | Redundancy::EcPacked(scheme) => Some(scheme),
             Redundancy::One | Redundancy::Three | Redundancy::EcSmall(_) => None,
         }
     }
-    /// What `length` bytes count for in a quota: those of all copies, or with their share of parity, rounded up.
+    /// Returns the quota usage of `length` bytes: the size of all replicas, or the data plus its share of parity,
+    /// rounded up.
     pub const fn stored(self, length: u64) -> u64 {
         match self.redundancy {
             Redundancy::One | Redundancy::Three | Redundancy::EcSmall(_) => {
@@ -97,28 +105,29 @@ impl Replication {
             }
             Redundancy::Ec(scheme) | Redundancy::EcPacked(scheme) => {
                 let (data, parity) = (scheme.code().data() as u64, scheme.code().parity() as u64);
-                // Apart, so that nothing overflows before the sum does.
+                // Handle quotient and remainder separately, so that no intermediate value overflows unless the sum
+                // does.
                 let share = (length / data).saturating_mul(parity) + (length % data * parity).div_ceil(data);
                 length.saturating_add(share)
             }
         }
     }
 
-    /// What somebody asks for: none of the kinds that come about by themselves.
+    /// Parses a config that a user requested, rejecting the internal variants `EC-SMALL` and `EC-PACKED`.
     ///
     /// # Errors
-    /// `InvalidArgument` that says what is possible.
+    /// `InvalidArgument`, with a message that lists valid values.
     pub fn asked(text: &str) -> Result<Self, Error> {
         let replication: Self = text.parse()?;
         match replication.redundancy {
-            Redundancy::EcSmall(scheme) | Redundancy::EcPacked(scheme) => {
-                Err(Error::invalid(format!("replication `{text}`: EC/{scheme} is possible")))
-            }
+            Redundancy::EcSmall(scheme) | Redundancy::EcPacked(scheme) => Err(Error::invalid(format!(
+                "replication `{text}` is internal and cannot be requested; use EC/{scheme}"
+            ))),
             _ => Ok(replication),
         }
     }
 
-    /// The number stored in rows.
+    /// Returns the number that represents this config in stored rows.
     pub fn number(self) -> u32 {
         let media = match self.media {
             None => 0,
@@ -134,7 +143,10 @@ impl Replication {
                 Redundancy::EcPacked(scheme) => EC_PACKED + u32::from(scheme.number()),
             }
     }
-    /// The config of a stored number.
+    /// Decodes a stored number.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the number is unknown.
     pub fn from_number(number: u32) -> Result<Self, Error> {
         let (media, rest) = match number {
             HDD.. => (Some(Media::Hdd), number - HDD),
@@ -151,7 +163,7 @@ impl Replication {
                 .or_else(|| scheme(EC_PACKED).map(Redundancy::EcPacked)),
         };
         let known = known.map(|redundancy| Self { redundancy, media });
-        known.ok_or_else(|| Error::invalid(format!("replication number {number} is not known")))
+        known.ok_or_else(|| Error::invalid(format!("unknown replication number {number}")))
     }
 }
 
@@ -170,8 +182,10 @@ impl fmt::Display for Replication {
 
 impl FromStr for Replication {
     type Err = Error;
-    /// Accepts `RATIS/THREE`, `STANDALONE/ONE`, the bare factor, and `1` or `3`, in any case; `EC/rs-6-3-1024k` and the bare scheme; empty is the default.
-    /// `@SSD` or `@HDD` may follow.
+    /// Parses a config, ignoring case.
+    ///
+    /// Accepts `RATIS/THREE`, `STANDALONE/ONE`, a bare factor (`THREE`, `1`, `3`), `EC/rs-6-3-1024k` and a bare scheme,
+    /// each optionally followed by `@SSD` or `@HDD`. An empty string selects the default.
     fn from_str(text: &str) -> Result<Self, Error> {
         let (redundancy, media) = match text.rsplit_once('@') {
             Some((redundancy, media)) => (redundancy, Some(media.parse()?)),
@@ -179,8 +193,10 @@ impl FromStr for Replication {
         };
         redundancy_of(redundancy).map(|redundancy| Self { redundancy, media }).ok_or_else(|| {
             let codes = Code::ALL.map(|code| format!("EC/{code}-1024k")).join(", ");
-            let text =
-                format!("replication `{text}`: RATIS/ONE, RATIS/THREE, {codes} are known, and each with @SSD or @HDD");
+            let text = format!(
+                "invalid replication `{text}`: expected one of RATIS/ONE, RATIS/THREE, {codes}, \
+                 optionally followed by @SSD or @HDD"
+            );
             Error::invalid(text)
         })
     }
@@ -218,7 +234,7 @@ mod tests {
             assert_eq!(Replication::from_number(config.number()).unwrap(), config);
             assert!(config.readable_from() <= config.min_replicas() && config.min_replicas() <= config.replicas());
             assert_eq!(config.small().small(), config.small());
-            // What may be lost of a container may be lost of its small blocks.
+            // Small blocks must tolerate at least as many failures as the config that they belong to.
             let may_be_lost = |config: Replication| config.min_replicas() - config.readable_from();
             assert!(may_be_lost(config.small()) >= may_be_lost(config), "{config}");
         }
@@ -232,7 +248,7 @@ mod tests {
             assert!(error.message.contains("RATIS/THREE") && error.message.contains("EC/rs-6-3-1024k"), "{error}");
         }
         for by_itself in ["EC-SMALL/rs-3-2-1024k", "EC-PACKED/rs-3-2-1024k@HDD"] {
-            assert!(Replication::asked(by_itself).unwrap_err().message.ends_with("EC/rs-3-2-1024k is possible"));
+            assert!(Replication::asked(by_itself).unwrap_err().message.ends_with("use EC/rs-3-2-1024k"));
         }
         assert_eq!(Replication::asked("rs-3-2-1024k"), "EC/rs-3-2-1024k".parse());
         for unknown in [0, 2, 15, 64, 128, 192, 256, u32::MAX] {

@@ -1,7 +1,9 @@
-//! Disk space kept back, so that what frees space still works when everything else is full.
+//! Reserves disk space, so that operations that free space, such as deletes, still work when the disk is full.
 //!
-//! A file takes it for as long as there is enough besides. When little else is left, whoever has it does only what frees something, and has the file's
-//! space for that, a slice at a time: others on the same disk must not take for free what was given up. It comes back once there is enough again.
+//! A preallocated file holds the reserved space while the disk has enough other free space. When free space runs low,
+//! the owner accepts only operations that free space, and shrinks the file for them one slice at a time. Releasing it
+//! all at once would make other users of the disk mistake it for ordinary free space. The file is restored once the
+//! disk has enough free space again.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,25 +13,29 @@ use std::time::Duration;
 use crate::env::Disk;
 use crate::{Error, ErrorCode, RetryClass};
 
-/// Between two looks at the disk.
+/// Minimum interval between two checks of the disk's free space.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// A reserve is given up in so many slices, and left alone while one of them is free and no more is needed. Reserves on one disk may differ less than this: the slice of one is
-/// less than all of another, which sees that the disk is full.
+/// Number of slices in which a reserve is released. No more is released while one slice is free and no operation needs
+/// more.
+///
+/// The sizes of reserves on the same disk must differ by less than this factor. One reserve's slice is then smaller
+/// than any other reserve, so the other owners still detect that the disk is full.
 pub const SLICES: u64 = 4;
 
-/// See the module.
+/// Disk space that is held in a preallocated file and released when the disk is full.
 pub struct Reserve {
     disk: Arc<dyn Disk>,
     folder: PathBuf,
+    /// The configured size of the reserve.
     bytes: u64,
-    /// What is left of it.
+    /// Number of bytes that are still reserved.
     held: u64,
     short: bool,
     next_look: Duration,
 }
 
 impl Reserve {
-    /// Of `bytes` in `folder`, where it may be from before. 0: nothing is kept back.
+    /// Creates a reserve of `bytes` in `directory`, reusing the file of an earlier run. A size of 0 disables it.
     pub fn new(disk: Arc<dyn Disk>, folder: PathBuf, bytes: u64) -> Self {
         let mut reserve = Self { disk, folder, bytes, held: 0, short: false, next_look: Duration::ZERO };
         let file = reserve.file();
@@ -43,22 +49,24 @@ impl Reserve {
         self.folder.join("reserve")
     }
 
-    /// Whether only what frees space may go on.
+    /// Returns whether the disk is so full that only operations that free space may proceed.
     pub const fn is_short(&self) -> bool {
         self.short
     }
 
-    /// The answer to commands that would take space.
+    /// Returns the error for commands that would consume space while the disk is full.
     pub fn refusal(&self) -> Error {
         let text = format!(
-            "no disk space left in `{}`: until there is, things can only be read and deleted",
+            "no disk space left in `{}`: only reads and deletes are accepted until space is freed",
             self.folder.display()
         );
-        // It takes somebody's hand, which callers had better not wait for.
+        // Freeing space needs manual intervention, so callers should not wait and retry.
         Error::new(ErrorCode::DiskFull, text).with_retry(RetryClass::Never)
     }
 
-    /// Looks at the disk, unless that was a moment ago, and takes or gives up space. `needed`: bytes that what frees space is about to write.
+    /// Checks the disk's free space, unless it was checked recently, and restores or releases reserved space.
+    ///
+    /// `needed` returns the number of bytes that space-freeing operations are about to write.
     pub fn look(&mut self, now: Duration, needed: impl FnOnce() -> u64) {
         if self.bytes == 0 || now < self.next_look {
             return;
@@ -67,7 +75,7 @@ impl Reserve {
         let available = match self.disk.space(&self.folder) {
             Ok(space) => space.available,
             Err(error) => {
-                return tracing::warn!(folder = %self.folder.display(), %error, "the free space of the disk cannot be asked for");
+                return tracing::warn!(path = %self.folder.display(), %error, "failed to query free disk space");
             }
         };
         let free = (self.bytes / SLICES).max(needed()).min(self.bytes);
@@ -79,12 +87,12 @@ impl Reserve {
         let short = self.held < self.bytes || available < self.bytes;
         if short != self.short {
             self.short = short;
-            let (folder, bytes) = (self.folder.display(), self.bytes);
+            let (path, bytes) = (self.folder.display(), self.bytes);
             match short {
                 true => {
-                    tracing::warn!(%folder, available, bytes, "the disk is full: only what frees space is done")
+                    tracing::warn!(%path, available, bytes, "the disk is full; accepting only writes that free space")
                 }
-                false => tracing::info!(%folder, available, "the disk has space again"),
+                false => tracing::info!(%path, available, "the disk has free space again; accepting all writes"),
             }
         }
     }
@@ -92,13 +100,13 @@ impl Reserve {
     fn take(&mut self) {
         let path = self.file();
         if let Err(error) = self.disk.open(&path, true).and_then(|file| file.allocate(self.bytes)) {
-            // Then the bound on free space has to do.
-            tracing::warn!(path = %path.display(), %error, "no disk space can be kept back");
+            // Without the file, the free-space threshold is the only protection.
+            tracing::warn!(path = %path.display(), %error, "failed to reserve disk space");
         }
         self.held = self.bytes;
     }
 
-    /// Gives up as much as it takes for `bytes` to be free. Says whether they are.
+    /// Releases reserved space until `bytes` are free. Returns whether that succeeded.
     pub fn make_room(&mut self, bytes: u64) -> bool {
         loop {
             match self.disk.space(&self.folder) {
@@ -109,21 +117,22 @@ impl Reserve {
         }
     }
 
-    /// Gives a slice to whoever needs it now. Says whether there was any, so that it is worth trying again.
+    /// Releases one slice for an operation that needs space now. Returns whether any space was released, in which case
+    /// the operation is worth retrying.
     pub fn give_up_slice(&mut self) -> bool {
         self.give_up(self.bytes.div_ceil(SLICES))
     }
 
     fn give_up(&mut self, bytes: u64) -> bool {
-        let (folder, left) = (self.folder.display(), self.held.saturating_sub(bytes));
+        let (path, left) = (self.folder.display(), self.held.saturating_sub(bytes));
         if left == self.held {
             return false;
         }
         self.short = true;
         self.held = left;
         match self.shrink() {
-            Ok(()) => tracing::warn!(%folder, left, "the disk is full: the space kept back is used now"),
-            Err(error) => tracing::warn!(%folder, %error, "the disk space kept back cannot be used"),
+            Ok(()) => tracing::warn!(%path, left, "the disk is full; released reserved space"),
+            Err(error) => tracing::warn!(%path, %error, "failed to release reserved disk space"),
         }
         true
     }
@@ -142,7 +151,8 @@ mod tests {
 
     use super::*;
 
-    /// Looks of `reserve` once others left `free` bytes: whether it is short then, and what is free after.
+    /// Sets the disk's free space to `free` and runs a check. Returns whether the reserve then reports low space, and
+    /// the resulting free space.
     fn look(disk: &MemDisk, reserve: &mut Reserve, now: &mut Duration, free: u64) -> (bool, u64) {
         disk.faults.set_available(free);
         *now += LOOK_EVERY;
@@ -162,7 +172,7 @@ mod tests {
             (99, true, 99),
             (25, true, 25),
             (100, false, 100),
-            // A slice is kept free for what frees space.
+            // One slice is kept free for operations that free space.
             (10, true, 25),
             (199, true, 199),
             (200, false, 185),
@@ -177,7 +187,7 @@ mod tests {
         }
         disk.faults.set_available(0);
         reserve.look(now + LOOK_EVERY, || 60);
-        assert_eq!(disk.space("/".as_ref()).unwrap().available, 60, "as much as is needed");
+        assert_eq!(disk.space("/".as_ref()).unwrap().available, 60, "exactly the needed space should be released");
         assert!(reserve.make_room(75) && !reserve.make_room(101));
         disk.faults.set_available(200);
         reserve.look(now + 2 * LOOK_EVERY, || 0);
@@ -185,9 +195,9 @@ mod tests {
         look(&disk, &mut reserve, &mut now, 0);
         let mut after_restart = new();
         for slice in 1..=3 {
-            assert!(after_restart.give_up_slice(), "slice {slice} of those that are left");
+            assert!(after_restart.give_up_slice(), "remaining slice {slice} should be released");
         }
-        assert!(!after_restart.give_up_slice(), "all is gone");
+        assert!(!after_restart.give_up_slice(), "the reserve should be exhausted");
     }
 
     #[test]
@@ -206,7 +216,7 @@ mod tests {
         }
         disk.faults.set_available(0);
         for round in 0..3 {
-            // The last one first: the largest.
+            // Check the largest reserves first, because they release the most space.
             for reserve in all.iter_mut().rev() {
                 now += LOOK_EVERY;
                 reserve.look(now, || 0);

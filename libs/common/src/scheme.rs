@@ -1,4 +1,4 @@
-//! The erasure codes there are, and their names in Ozone's words. Crate `ec` computes them.
+//! The supported erasure codes and their Apache Ozone names. The `ozone-ec` crate implements the codes.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,19 +10,19 @@ use crate::{Error, Result};
 pub enum Code {
     /// Two data shards and their XOR.
     Xor2_1,
-    /// Reed-Solomon: three data shards, two of parity.
+    /// Reed-Solomon with three data shards and two parity shards.
     Rs3_2,
-    /// Reed-Solomon: six data shards, three of parity.
+    /// Reed-Solomon with six data shards and three parity shards.
     Rs6_3,
-    /// Reed-Solomon: ten data shards, four of parity.
+    /// Reed-Solomon with ten data shards and four parity shards.
     Rs10_4,
 }
 
 impl Code {
-    /// Every code there is.
+    /// All supported codes.
     pub const ALL: [Self; 4] = [Self::Xor2_1, Self::Rs3_2, Self::Rs6_3, Self::Rs10_4];
 
-    /// The number of data shards, which come first: from index 0.
+    /// Returns the number of data shards. Their indexes start at 0.
     pub const fn data(self) -> usize {
         match self {
             Self::Xor2_1 => 2,
@@ -31,7 +31,8 @@ impl Code {
             Self::Rs10_4 => 10,
         }
     }
-    /// The number of parity shards, which follow; so many shards may be lost.
+    /// Returns the number of parity shards, which is also the number of shards that may be lost. Their indexes follow
+    /// the data shards.
     pub const fn parity(self) -> usize {
         match self {
             Self::Xor2_1 => 1,
@@ -40,17 +41,20 @@ impl Code {
             Self::Rs10_4 => 4,
         }
     }
-    /// The number of all shards.
+    /// Returns the total number of shards.
     pub const fn shards(self) -> usize {
         self.data() + self.parity()
     }
-    /// The data shard, from 0, that a small block lies on in a packed container: the fraction of `local` × φ, which spreads numbers evenly that follow each other at any step.
+    /// Returns the index of the data shard that stores the small block `local` in a packed container.
+    ///
+    /// This is Fibonacci hashing (the fractional part of `local` × φ), which evenly spreads block numbers of any
+    /// stride.
     pub const fn column(self, local: u32) -> usize {
         ((local.wrapping_mul(0x9e37_79b9) as u64 * self.data() as u64) >> 32) as usize
     }
 }
 
-/// As in the names of schemes: `rs-6-3`.
+/// Formats the code as it appears in scheme names, such as `rs-6-3`.
 impl fmt::Display for Code {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let family = match self {
@@ -61,9 +65,9 @@ impl fmt::Display for Code {
     }
 }
 
-/// How a key is cut for a code: the first cell goes to data shard 0, the next to 1, and so on, again and again.
+/// An erasure code and a cell size. A key's cells are striped round-robin over the data shards, starting at shard 0.
 ///
-/// Its name is the `replication` of Ozone's type EC: `rs-6-3-1024k`.
+/// A scheme's name, such as `rs-6-3-1024k`, is the `replication` value of Apache Ozone's replication type `EC`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Scheme {
     code: Code,
@@ -72,30 +76,30 @@ pub struct Scheme {
 }
 
 impl Scheme {
-    /// The sizes that a cell may have, in bytes: those that Ozone allows unless it is configured otherwise.
+    /// The supported cell sizes in bytes, which are the sizes that Apache Ozone allows by default.
     pub const CELL_SIZES: [usize; 4] = [512 << 10, 1024 << 10, 2048 << 10, 4096 << 10];
 
-    /// Every scheme there is.
+    /// Returns all supported schemes.
     pub fn all() -> impl Iterator<Item = Self> {
         Code::ALL.into_iter().flat_map(|code| Self::CELL_SIZES.map(|cell_size| Self { code, cell_size }))
     }
-    /// What makes the parity.
+    /// Returns the code that computes the parity.
     pub const fn code(self) -> Code {
         self.code
     }
-    /// Bytes of a cell.
+    /// Returns the size of a cell in bytes.
     pub const fn cell_size(self) -> usize {
         self.cell_size
     }
-    /// Bytes of data in a whole stripe.
+    /// Returns the number of data bytes in a full stripe.
     pub const fn stripe_size(self) -> usize {
         self.code.data() * self.cell_size
     }
-    /// Its place in [`Scheme::all`], as rows and blocks hold it.
+    /// Returns the scheme's index in [`Scheme::all`], which represents it in rows and blocks.
     pub fn number(self) -> u8 {
         Self::all().position(|scheme| scheme == self).unwrap_or_default() as u8
     }
-    /// The scheme of a stored number.
+    /// Returns the scheme for a stored number, or `None` if the number is unknown.
     pub fn from_number(number: u8) -> Option<Self> {
         Self::all().nth(number.into())
     }
@@ -109,7 +113,8 @@ impl fmt::Display for Scheme {
 
 impl FromStr for Scheme {
     type Err = Error;
-    /// Accepts what Ozone does: any case, and a cell size in KiB (`rs-6-3-1024k`) or bytes (`rs-6-3-1048576`).
+    /// Parses a scheme as Apache Ozone does: case is ignored, and the cell size is in KiB (`rs-6-3-1024k`) or in bytes
+    /// (`rs-6-3-1048576`).
     fn from_str(text: &str) -> Result<Self> {
         let known = |scheme: &Self| {
             text.eq_ignore_ascii_case(&scheme.to_string())
@@ -118,7 +123,9 @@ impl FromStr for Scheme {
         Self::all().find(known).ok_or_else(|| {
             let codes = Code::ALL.map(|code| code.to_string()).join(", ");
             let sizes = Self::CELL_SIZES.map(|size| format!("{}k", size >> 10)).join(", ");
-            Error::invalid(format!("replication `{text}`: known are {codes} with cells of {sizes}, as in rs-6-3-1024k"))
+            Error::invalid(format!(
+                "invalid replication `{text}`: expected a code ({codes}) and a cell size ({sizes}), as in rs-6-3-1024k"
+            ))
         })
     }
 }

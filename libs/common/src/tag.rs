@@ -1,38 +1,40 @@
-//! Tags of objects and buckets: names with values, within S3's limits (S3 User Guide, "Categorizing your objects using tags").
+//! Validates object and bucket tags against S3's limits (S3 User Guide, "Categorizing your objects using tags").
 
 use crate::{Error, ErrorCode};
 
-/// LIMIT: tags of an object.
+/// LIMIT: maximum number of tags per object.
 pub const OBJECT_TAGS_MAX: usize = 10;
-/// LIMIT: tags of a bucket.
+/// LIMIT: maximum number of tags per bucket.
 pub const BUCKET_TAGS_MAX: usize = 50;
-/// LIMIT: characters of a tag's name,
+/// LIMIT: maximum length of a tag's name, in characters.
 const NAME_MAX: usize = 128;
-/// and of its value.
+/// LIMIT: maximum length of a tag's value, in characters.
 const VALUE_MAX: usize = 256;
 
-/// Checks tags as a whole.
+/// Validates a set of at most `count_max` tags.
 ///
 /// # Errors
-/// `InvalidTag`, which says what is wrong and what would be right.
+/// `InvalidTag`, with the rule that the tags violate.
 pub fn check<'a>(tags: impl ExactSizeIterator<Item = (&'a str, &'a str)>, most: usize) -> Result<(), Error> {
     let refuse = |text: String| Err(Error::new(ErrorCode::InvalidTag, text));
     if tags.len() > most {
-        return refuse(format!("{} tags; {most} are the most", tags.len()));
+        return refuse(format!("tag count of {} exceeds the maximum of {most}", tags.len()));
     }
     for (name, value) in tags {
         let allowed = |text: &str| text.chars().all(|c| c.is_alphanumeric() || c == ' ' || "+-=._:/@".contains(c));
         if name.is_empty() || name.chars().count() > NAME_MAX || value.chars().count() > VALUE_MAX {
-            return refuse(format!("tag `{name}`: a name has 1 to {NAME_MAX} characters, a value at most {VALUE_MAX}"));
+            return refuse(format!(
+                "invalid tag `{name}`: the name must have 1 to {NAME_MAX} characters, and the value at most {VALUE_MAX}"
+            ));
         }
         if !allowed(name) || !allowed(value) {
             return refuse(format!(
-                "tag `{}`: letters, digits, blanks and + - = . _ : / @ are possible",
+                "invalid tag `{}`: only letters, digits, spaces and + - = . _ : / @ are allowed",
                 name.escape_debug()
             ));
         }
         if name.to_ascii_lowercase().starts_with("aws:") {
-            return refuse(format!("tag `{name}`: names that begin with `aws:` are reserved"));
+            return refuse(format!("invalid tag `{name}`: names that begin with `aws:` are reserved"));
         }
     }
     Ok(())

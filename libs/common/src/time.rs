@@ -1,38 +1,38 @@
-//! Moments as the calendar names them, in UTC.
+//! Converts between Unix timestamps and calendar dates in UTC.
 //!
 //! This module does not use `chrono`, because [`Utc::from_ms`] is a `const fn` that accepts every `u64`. `chrono` has
 //! a smaller range, and its accessors for the calendar fields are not `const`.
 
 use std::fmt;
 
-/// A moment, taken apart.
+/// A UTC date and time, split into calendar fields.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Utc {
-    /// 1970 and later.
+    /// The year, 1970 or later.
     pub year: u64,
-    /// 1 to 12.
+    /// The month, 1 to 12.
     pub month: u8,
-    /// 1 to 31.
+    /// The day of the month, 1 to 31.
     pub day: u8,
-    /// 0 to 23.
+    /// The hour, 0 to 23.
     pub hour: u8,
-    /// 0 to 59.
+    /// The minute, 0 to 59.
     pub minute: u8,
-    /// 0 to 59: leap seconds are not counted.
+    /// The second, 0 to 59. Leap seconds are not counted.
     pub second: u8,
-    /// 0 to 999.
+    /// The millisecond, 0 to 999.
     pub millisecond: u16,
 }
 
 impl Utc {
-    /// The moment `ms` milliseconds after 1970 began. The calendar is Hinnant's `civil_from_days`.
+    /// Converts milliseconds since the Unix epoch to a date and time, using Hinnant's `civil_from_days` algorithm.
     pub const fn from_ms(ms: u64) -> Self {
         let (days, ms) = (ms / 86_400_000, ms % 86_400_000);
         let shifted = days + 719_468; // days since 0000-03-01
         let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
         let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
         let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-        let month = (5 * day_of_year + 2) / 153; // from March
+        let month = (5 * day_of_year + 2) / 153; // March is month 0
         let day = day_of_year - (153 * month + 2) / 5 + 1;
         let month = if month < 10 { month + 3 } else { month - 9 };
         Self {
@@ -46,8 +46,9 @@ impl Utc {
         }
     }
 
-    /// Milliseconds since 1970 began (Hinnant's `days_from_civil`). `None` where there is no such moment, or its year is not one of 1970 to
-    /// 9999.
+    /// Returns the milliseconds since the Unix epoch, using Hinnant's `days_from_civil` algorithm.
+    ///
+    /// Returns `None` if the date or time is invalid, or if the year is outside 1970 to 9999.
     pub const fn to_ms(self) -> Option<u64> {
         let Self { year, month, day, hour, minute, second, millisecond } = self;
         let leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
@@ -61,7 +62,7 @@ impl Utc {
         if !in_range || hour > 23 || minute > 59 || second > 59 || millisecond > 999 {
             return None;
         }
-        let year = year - (month <= 2) as u64; // from March
+        let year = year - (month <= 2) as u64; // years start in March
         let (era, year_of_era) = (year / 400, year % 400);
         let day_of_year = (153 * ((month as u64 + 9) % 12) + 2) / 5 + day as u64 - 1;
         let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
@@ -72,13 +73,13 @@ impl Utc {
 }
 
 impl fmt::Display for Utc {
-    /// `2026-01-31T12:00:00.000Z` (RFC 3339).
+    /// Formats the time as in RFC 3339, such as `2026-01-31T12:00:00.000Z`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { year, month, day, hour, minute, second, millisecond } = *self;
         if year > 9999 {
             return write!(f, "{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millisecond:03}Z");
         }
-        // Listings have a thousand of them: this takes a quarter of the time of the formats above.
+        // A listing page formats a thousand timestamps. Writing the digits by hand is four times faster than `write!`.
         let mut text = *b"0000-00-00T00:00:00.000Z";
         let small = [(5, month), (8, day), (11, hour), (14, minute), (17, second)].map(|(at, n)| (at, 2, u64::from(n)));
         for (at, digits, mut number) in small.into_iter().chain([(0, 4, year), (20, 3, millisecond.into())]) {

@@ -1,58 +1,59 @@
-//! Block tokens: capabilities that the OM makes and datanodes check.
+//! Block tokens: capabilities that the OM issues and datanodes verify.
 //!
-//! A token is bound to blocks (a range of one container), operations, the oldest epoch, an expiry and a length, and is
-//! authenticated by HMAC-SHA-256 (RFC 2104) under the cluster's block-token key, cut to 16 bytes. It is never stored.
+//! A token is bound to a range of blocks in one container, a set of operations, a minimum epoch, an expiry and a
+//! maximum block length. Its MAC is HMAC-SHA-256 (RFC 2104) under the cluster's block token key, truncated to 16 bytes.
+//! Tokens are never stored.
 
 use ring::hmac;
 
 use crate::id::{BlockId, ContainerId};
 use crate::{Error, ErrorCode};
 
-/// What a token allows: a set of the three.
+/// The set of operations that a token allows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Operations(pub u32);
 
 impl Operations {
-    /// Read bytes of the blocks.
+    /// Read the blocks.
     pub const READ: Self = Self(1);
     /// Write new blocks.
     pub const WRITE: Self = Self(2);
     /// Seal blocks at a length.
     pub const SEAL: Self = Self(4);
 
-    /// Whether all of `other` are among these.
+    /// Returns whether this set includes all operations in `other`.
     pub const fn contains(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }
-    /// Both together.
+    /// Returns the union of both sets.
     pub const fn and(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 }
 
-/// The fields of a token.
+/// The signed fields of a token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Claims {
-    /// What may be done.
+    /// The allowed operations.
     pub operations: Operations,
-    /// To blocks of this container,
+    /// The container that the blocks belong to.
     pub container: ContainerId,
-    /// from this local number
+    /// The local number of the first block that the token covers.
     pub first_local: u32,
-    /// on, so many of them.
+    /// The number of consecutive blocks that the token covers.
     pub count: u32,
-    /// Good for this epoch and later ones.
+    /// The oldest epoch for which the token is valid.
     pub epoch: u32,
-    /// UTC milliseconds.
+    /// The expiry time, in milliseconds since the Unix epoch.
     pub expires_ms: u64,
-    /// Bytes per block; 0 in tokens that do not write.
+    /// The maximum length of each block in bytes, or 0 if the token does not allow writes.
     pub max_length: u64,
 }
 
-/// A token's authenticator.
+/// A token's message authentication code.
 pub type Mac = [u8; 16];
 
-/// The key that signs and checks tokens; the same in every OM and datanode of a cluster.
+/// The key that signs and verifies tokens. All OMs and datanodes of a cluster share it.
 #[derive(Clone)]
 pub struct TokenKey(hmac::Key);
 
@@ -63,21 +64,21 @@ impl std::fmt::Debug for TokenKey {
 }
 
 impl TokenKey {
-    /// Takes key bytes.
+    /// Creates a key from raw key material.
     pub fn new(bytes: &[u8]) -> Self {
         Self(hmac::Key::new(hmac::HMAC_SHA256, bytes))
     }
 
-    /// Signs `claims`.
+    /// Returns the MAC of `claims`.
     pub fn sign(&self, claims: &Claims) -> Mac {
         let tag = hmac::sign(&self.0, &encode(claims));
         tag.as_ref()[..16].try_into().expect("a SHA-256 tag has 32 bytes")
     }
 
-    /// Checks that `mac` signs `claims`, and that they allow `operations` on `block` under `epoch` now.
+    /// Verifies that `mac` matches `claims`, and that the claims allow `operations` on `block` in `epoch` at `now_ms`.
     ///
     /// # Errors
-    /// `InvalidToken`, saying which of these does not hold.
+    /// `InvalidToken`, with the check that failed.
     pub fn check(
         &self,
         claims: &Claims,
@@ -87,27 +88,28 @@ impl TokenKey {
         epoch: u32,
         now_ms: u64,
     ) -> Result<(), Error> {
-        let refuse = |why: &str| Err(Error::new(ErrorCode::InvalidToken, format!("token for block {block}: {why}")));
+        let refuse =
+            |why: &str| Err(Error::new(ErrorCode::InvalidToken, format!("invalid token for block {block}: {why}")));
         let want = self.sign(claims);
         let equal =
             mac.len() == want.len() && want.iter().zip(mac).fold(0, |different, (a, b)| different | (a ^ b)) == 0;
         if !equal {
-            return refuse("its authenticator is wrong");
+            return refuse("the MAC does not match");
         }
         if !claims.operations.contains(operations) {
-            return refuse("it does not allow this operation");
+            return refuse("the token does not allow this operation");
         }
         if claims.container != block.container()
             || block.local() < claims.first_local
             || block.local() - claims.first_local >= claims.count
         {
-            return refuse("it is for other blocks");
+            return refuse("the token does not cover this block");
         }
         if epoch < claims.epoch {
-            return refuse("it is for a later epoch");
+            return refuse("the token is for a later epoch");
         }
         if now_ms >= claims.expires_ms {
-            return refuse("it has expired");
+            return refuse("the token has expired");
         }
         Ok(())
     }
@@ -153,7 +155,7 @@ mod tests {
         assert!(!ok(&claims, &mac, Operations::WRITE, block(15), 3, 999), "beyond the range");
         assert!(!ok(&claims, &mac, Operations::WRITE, block(10), 2, 999), "older epoch");
         assert!(!ok(&claims, &mac, Operations::WRITE, block(10), 3, 1000), "expired");
-        assert!(!ok(&claims, &mac[..15], Operations::WRITE, block(10), 3, 999), "short authenticator");
+        assert!(!ok(&claims, &mac[..15], Operations::WRITE, block(10), 3, 999), "truncated MAC");
         let other = ContainerId::new(8).unwrap().block(10).unwrap();
         assert!(!ok(&claims, &mac, Operations::WRITE, other, 3, 999), "container");
         assert!(TokenKey::new(b"other").check(&claims, &mac, Operations::WRITE, block(10), 3, 999).is_err());
@@ -168,7 +170,7 @@ mod tests {
                 5 => c.expires_ms = u64::MAX,
                 _ => c.max_length = u64::MAX,
             }
-            assert_ne!(key.sign(&c), mac, "field {change} is signed");
+            assert_ne!(key.sign(&c), mac, "field {change} should be signed");
         }
     }
 }

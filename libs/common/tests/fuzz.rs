@@ -1,4 +1,5 @@
-//! Text from users and settings files: each is taken or refused with a reason, and what is printed reads back.
+//! Fuzzes the parsers of user input and settings files. Every input must either parse or fail with a message, and
+//! parsed values must survive formatting and parsing again.
 
 use std::path::Path;
 use std::str::FromStr;
@@ -9,7 +10,7 @@ use ozone_common::name::{BucketName, KeyName, VolumeName};
 use ozone_common::replication::Replication;
 use serde::Deserialize;
 
-/// Whether it is one; where it is, it prints as what reads back as the same.
+/// Returns whether `text` parses as a `T`. If it does, asserts that the formatted value parses to the same value.
 fn printed_reads_back<T: FromStr + ToString + PartialEq + std::fmt::Debug>(text: &str) -> bool
 where
     T::Err: ToString,
@@ -74,7 +75,7 @@ fn a_settings_file_is_taken_or_refused_with_a_reason() {
         let text = std::str::from_utf8(bytes).ok()?;
         match parse::<Settings>(Path::new("ozone.toml"), text) {
             Ok(_) => Some(String::new()),
-            // The first words tell reasons apart, the rest is the input's.
+            // The first few words identify the kind of error; the rest depends on the input.
             Err(error) => Some(error.to_string().split_whitespace().skip(3).take(3).collect()),
         }
     });

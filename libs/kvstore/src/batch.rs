@@ -1,47 +1,47 @@
-//! A set of row changes that happen together.
+//! Batches of row changes that are applied atomically.
 
 use bytes::Bytes;
 
 use crate::Table;
 
-/// One change.
+/// A change to one row or to a range of rows.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Op {
-    /// Sets a row.
+    /// Inserts or replaces a row.
     Put {
-        /// Where.
+        /// The table to modify.
         table: Table,
-        /// The key.
+        /// The row's key.
         key: Bytes,
-        /// Its value from now on.
+        /// The new value.
         value: Bytes,
     },
-    /// Removes a row; no effect where there is none.
+    /// Removes a row, if it exists.
     Delete {
-        /// Where.
+        /// The table to modify.
         table: Table,
-        /// The key.
+        /// The row's key.
         key: Bytes,
     },
     /// Removes all rows with `start <= key < end`.
     DeleteRange {
-        /// Where.
+        /// The table to modify.
         table: Table,
-        /// The first key to go.
+        /// The inclusive start of the range.
         start: Bytes,
-        /// The first key to stay.
+        /// The exclusive end of the range.
         end: Bytes,
     },
 }
 
 impl Op {
-    /// The table it changes.
+    /// Returns the table that the operation modifies.
     pub const fn table(&self) -> Table {
         match self {
             Self::Put { table, .. } | Self::Delete { table, .. } | Self::DeleteRange { table, .. } => *table,
         }
     }
-    /// Bytes of its key and value.
+    /// Returns the total size of the operation's keys and value, in bytes.
     pub fn size(&self) -> usize {
         match self {
             Self::Put { key, value, .. } => key.len() + value.len(),
@@ -51,15 +51,15 @@ impl Op {
     }
 }
 
-/// Changes in order; a later one of the same row wins.
+/// An ordered list of changes. A later change to a row overrides an earlier one.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Batch {
-    /// The changes.
+    /// The changes, in the order in which they are applied.
     pub ops: Vec<Op>,
 }
 
 impl Batch {
-    /// No changes.
+    /// Creates an empty batch.
     pub const fn new() -> Self {
         Self { ops: Vec::new() }
     }
@@ -75,15 +75,15 @@ impl Batch {
     pub fn delete_range(&mut self, table: Table, start: impl Into<Bytes>, end: impl Into<Bytes>) {
         self.ops.push(Op::DeleteRange { table, start: start.into(), end: end.into() });
     }
-    /// Adds all of another's.
+    /// Appends all operations of `other`.
     pub fn extend(&mut self, other: Batch) {
         self.ops.extend(other.ops);
     }
-    /// Bytes of all keys and values.
+    /// Returns the total size of all keys and values, in bytes.
     pub fn size(&self) -> usize {
         self.ops.iter().map(Op::size).sum()
     }
-    /// Whether there is nothing in it.
+    /// Returns whether the batch has no operations.
     pub fn is_empty(&self) -> bool {
         self.ops.is_empty()
     }

@@ -1,12 +1,14 @@
-//! Ordered tables under the replicated roles' state and the datanodes' block index.
+//! Ordered key-value tables that store the state of the OM and SCM, and the datanodes' block index.
 //!
-//! One trait, two implementations under one conformance suite (`conformance`): RocksDB ([`rocks`]) and a twin in memory
-//! ([`mem`]) that can lose what was not flushed, for simulation.
+//! The [`Store`] trait has two implementations, which pass the same test suite (`conformance`): RocksDB ([`rocks`]),
+//! and an in-memory store for simulation ([`mem`]) that can lose unflushed writes.
 //!
-//! Durability: [`Store::write`] is atomic over all tables and volatile. There is no write-ahead log; the caller has one of its own
-//! (the Raft log, the datanode's segments) and writes its position in the same batch. [`Store::flush`] makes all
-//! writes before it durable. After a crash the store holds a *prefix* of the writes, which includes at least the last flush, and all tables
-//! agree on that prefix; so the position found in it tells from where to replay.
+//! # Durability
+//!
+//! [`Store::write`] is atomic across all tables, but is not durable until the next [`Store::flush`]. The store has no
+//! write-ahead log. Instead, the caller has its own log (the Raft log, or the datanode's segments) and writes its log
+//! position in each batch. After a crash, all tables contain the same *prefix* of the writes, which includes at least
+//! the last flush. The caller then replays its log from the stored position.
 
 pub mod batch;
 #[cfg(feature = "test-util")]
@@ -23,42 +25,42 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-/// What can go wrong with a store. All of these are final: the caller stops using it.
+/// A store error. All variants are fatal: the caller must stop using the store.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The disk failed or is full.
-    #[error("{attempted}: {source}")]
+    #[error("failed to {attempted}: {source}")]
     Io {
-        /// What was being done.
+        /// The operation that failed, as a verb phrase.
         attempted: String,
-        /// The cause.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// Bytes on disk are not what they were.
-    #[error("{attempted}: store is corrupt: {detail}")]
+    /// Stored data is corrupt or unreadable.
+    #[error("failed to {attempted}: the store is corrupt: {detail}")]
     Corrupt {
-        /// What was being done.
+        /// The operation that failed, as a verb phrase.
         attempted: String,
-        /// As the engine says it.
+        /// The storage engine's description of the corruption.
         detail: String,
     },
-    /// A table that the store was not opened with, or one on disk that this build does not know.
-    #[error("{attempted}: table `{table}` is not one of this store's")]
+    /// The store was not opened with the requested table, or it contains a table that this version does not know.
+    #[error("failed to {attempted}: unknown table `{table}`")]
     UnknownTable {
-        /// What was being done.
+        /// The operation that failed, as a verb phrase.
         attempted: String,
-        /// Its name.
+        /// The name of the table.
         table: String,
     },
 }
 
-/// `Result` with [`Error`].
+/// A `Result` whose error type is [`Error`].
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// A row.
+/// A key and its value.
 pub type Row = (Bytes, Bytes);
 
-/// Which way a scan goes.
+/// The order in which a scan returns rows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Direction {
     /// Ascending keys.
@@ -70,20 +72,22 @@ pub enum Direction {
 /// The rows of a scan, in order.
 pub type Rows<'a> = Box<dyn Iterator<Item = Result<Row>> + Send + 'a>;
 
-/// Reading, from a store as it is or from a snapshot.
+/// Read access to a store or to a snapshot of it.
 pub trait Read: Send + Sync {
-    /// The value of a key.
+    /// Returns the value of `key`, or `None` if the row does not exist.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>>;
 
-    /// The values of several keys of one table, in their order. Cheaper than one by one; no view of one moment unless this is a snapshot.
+    /// Returns the values of several keys of one table, in the order of `keys`.
+    ///
+    /// This is cheaper than separate gets. The values form a consistent view only if `self` is a snapshot.
     fn multi_get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>> {
         keys.iter().map(|key| self.get(table, key)).collect()
     }
 
-    /// Rows whose keys lie within the bounds, as they are at the time of the call.
+    /// Returns the rows whose keys are within the bounds, as of the time of the call.
     fn scan(&self, table: Table, start: Bound<&[u8]>, end: Bound<&[u8]>, direction: Direction) -> Result<Rows<'_>>;
 
-    /// Rows whose keys begin with `prefix`, ascending, from `from` on where that is further on.
+    /// Returns the rows whose keys start with `prefix`, in ascending order, skipping keys before `from`.
     fn scan_prefix(&self, table: Table, prefix: &[u8], from: Bound<&[u8]>) -> Result<Rows<'_>> {
         let start = match from {
             Bound::Included(key) if key > prefix => from,
@@ -98,23 +102,26 @@ pub trait Read: Send + Sync {
 
 /// A set of ordered tables.
 pub trait Store: Read + 'static {
-    /// Carries out all operations of the batch, or none. Volatile until [`Store::flush`].
+    /// Applies a batch atomically. The changes are not durable until [`Store::flush`].
     fn write(&self, batch: &Batch) -> Result<()>;
 
-    /// Makes everything written before it durable.
+    /// Makes all previous writes durable.
     fn flush(&self) -> Result<()>;
 
-    /// A consistent view of all tables at this moment, unchanged by later writes.
+    /// Returns a consistent view of all tables that later writes do not affect.
     fn snapshot(&self) -> Box<dyn Read + '_>;
 
-    /// Writes a copy that can be opened as a store into the folder `path`, which must not exist. Flushed first; files are shared by hard links where the engine can.
+    /// Flushes the store and writes a copy to the directory `path`, which must not exist.
+    ///
+    /// The copy can be opened as a store. It shares files with the original through hard links, if the engine supports
+    /// that.
     fn checkpoint(&self, path: &Path) -> Result<()>;
 
-    /// Bytes of memory that writes not yet flushed take; for deciding when to flush.
+    /// Returns the memory used by unflushed writes, in bytes. Callers use it to decide when to flush.
     fn unflushed_bytes(&self) -> u64;
 }
 
-/// The first key after all keys that begin with `prefix`; `None` where there is none.
+/// Returns the smallest key that is greater than all keys starting with `prefix`, or `None` if no such key exists.
 pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|byte| *byte != 0xff)?;
     let mut end = prefix[..=last].to_vec();

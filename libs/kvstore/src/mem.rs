@@ -1,8 +1,8 @@
-//! The twin in memory, for simulation and tests.
+//! An in-memory store for simulation and tests.
 //!
-//! It keeps two halves: rows as readers see them, and rows as they were at the last flush with the batches written since. A
-//! [`MemStore::crash`] keeps the flushed rows and a prefix of those batches, which is what RocksDB without a write-ahead log may leave.
-//! A table's rows are shared with snapshots and scans and copied by the first write after; so a snapshot costs nothing until then.
+//! The store keeps two versions of its rows: the current rows, and the rows as of the last flush together with the
+//! batches written since. [`MemStore::crash`] keeps the flushed rows and a prefix of those batches, as RocksDB does
+//! without a write-ahead log. Tables are copy-on-write, so a snapshot or scan costs nothing until the next write.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,14 +19,14 @@ use crate::{Batch, Direction, Error, Op, Read, Result, Row, Rows, Store, Table, 
 
 type Map = BTreeMap<Bytes, Bytes>;
 
-/// The file of a checkpoint.
+/// The name of the file in a checkpoint directory.
 const CHECKPOINT_FILE: &str = "rows.mem";
 const MAGIC: &[u8; 8] = b"O3MEMKV1";
 
 struct State {
     current: BTreeMap<Table, Arc<Map>>,
     durable: BTreeMap<Table, Map>,
-    /// Written since the last flush, oldest first.
+    /// The batches written since the last flush, oldest first.
     pending: Vec<Batch>,
     pending_bytes: u64,
 }
@@ -37,7 +37,7 @@ impl State {
         Self { current, durable, pending: Vec::new(), pending_bytes: 0 }
     }
 
-    /// Moves the first `count` pending batches into the durable half.
+    /// Applies the first `count` pending batches to the durable rows.
     fn make_durable(&mut self, count: usize) {
         for batch in self.pending.drain(..count) {
             for op in &batch.ops {
@@ -65,7 +65,7 @@ fn apply(rows: &mut Map, op: &Op) {
     }
 }
 
-/// A store in memory. Clones are the same store.
+/// An in-memory store. Clones share the same state.
 #[derive(Clone)]
 pub struct MemStore {
     state: Arc<RwLock<State>>,
@@ -74,13 +74,14 @@ pub struct MemStore {
 }
 
 impl MemStore {
-    /// An empty store with these tables; checkpoints go to `disk`.
+    /// Creates an empty store with the given tables. Checkpoints are written to `disk`.
     pub fn new(disk: Arc<dyn Disk>, tables: &[(Table, TableOptions)]) -> Self {
         let durable = tables.iter().map(|(table, _)| (*table, Map::new())).collect();
         Self { state: Arc::new(RwLock::new(State::new(durable))), disk, full: Arc::default() }
     }
 
-    /// Refuses writes and flushes for want of space until told otherwise, as RocksDB does once a flush met a full disk.
+    /// Simulates a full disk. While `full` is set, writes and flushes fail, as in RocksDB after a flush ran out of
+    /// space.
     pub fn set_full(&self, full: bool) {
         self.full.store(full, Ordering::Relaxed);
     }
@@ -92,16 +93,17 @@ impl MemStore {
         }
     }
 
-    /// Opens what [`Store::checkpoint`] wrote to `path`. The new store lives on its own; the checkpoint stays as it is.
+    /// Loads the checkpoint that [`Store::checkpoint`] wrote to `path`. Changes to the new store do not affect the
+    /// checkpoint.
     ///
     /// # Errors
-    /// Where the file cannot be read, is damaged, or holds a table that is not in `tables`.
+    /// Fails if the file cannot be read, is corrupt, or contains a table that is not in `tables`.
     pub fn open_checkpoint(disk: Arc<dyn Disk>, path: &Path, tables: &[(Table, TableOptions)]) -> Result<Self> {
         let attempted = || format!("open checkpoint `{}`", path.display());
         let bytes =
             disk.read(&path.join(CHECKPOINT_FILE)).map_err(|source| Error::Io { attempted: attempted(), source })?;
         let found = decode(&bytes)
-            .ok_or_else(|| Error::Corrupt { attempted: attempted(), detail: "its rows cannot be read".into() })?;
+            .ok_or_else(|| Error::Corrupt { attempted: attempted(), detail: "the rows cannot be decoded".into() })?;
         let mut durable: BTreeMap<Table, Map> = tables.iter().map(|(table, _)| (*table, Map::new())).collect();
         for (name, rows) in found {
             let Some((table, _)) = tables.iter().find(|(table, _)| table.0 == name) else {
@@ -112,7 +114,8 @@ impl MemStore {
         Ok(Self { state: Arc::new(RwLock::new(State::new(durable))), disk, full: Arc::default() })
     }
 
-    /// The process dies: of what was written since the last flush a prefix that `rng` chooses survives. Returns how many batches were lost.
+    /// Simulates a crash, in which `rng` chooses the prefix of unflushed batches that survives. Returns the number of
+    /// lost batches.
     pub fn crash(&self, rng: &dyn Rng) -> usize {
         let mut state = self.state.write();
         let kept = rng.below(state.pending.len() as u64 + 1) as usize;
@@ -137,20 +140,20 @@ fn find(tables: &BTreeMap<Table, Arc<Map>>, table: Table, attempted: &str) -> Re
 
 impl Read for MemStore {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
-        Ok(self.table(table, "get")?.get(key).cloned())
+        Ok(self.table(table, "read a row")?.get(key).cloned())
     }
     fn scan(&self, table: Table, start: Bound<&[u8]>, end: Bound<&[u8]>, direction: Direction) -> Result<Rows<'_>> {
-        Ok(scan(self.table(table, "scan")?, start, end, direction))
+        Ok(scan(self.table(table, "scan rows")?, start, end, direction))
     }
 }
 
 impl Store for MemStore {
     fn write(&self, batch: &Batch) -> Result<()> {
-        self.check_space("write")?;
+        self.check_space("write a batch")?;
         let mut state = self.state.write();
-        // All or nothing: tables are looked up before anything changes.
+        // Look up all tables before changing any, so that the write is atomic.
         for op in &batch.ops {
-            find(&state.current, op.table(), "write")?;
+            find(&state.current, op.table(), "write a batch")?;
         }
         for op in &batch.ops {
             if let Some(rows) = state.current.get_mut(&op.table()) {
@@ -163,7 +166,7 @@ impl Store for MemStore {
     }
 
     fn flush(&self) -> Result<()> {
-        self.check_space("flush")?;
+        self.check_space("flush writes")?;
         let mut state = self.state.write();
         let count = state.pending.len();
         state.make_durable(count);
@@ -197,14 +200,14 @@ struct Snapshot(BTreeMap<Table, Arc<Map>>);
 
 impl Read for Snapshot {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
-        Ok(find(&self.0, table, "get")?.get(key).cloned())
+        Ok(find(&self.0, table, "read a row")?.get(key).cloned())
     }
     fn scan(&self, table: Table, start: Bound<&[u8]>, end: Bound<&[u8]>, direction: Direction) -> Result<Rows<'_>> {
-        Ok(scan(find(&self.0, table, "scan")?, start, end, direction))
+        Ok(scan(find(&self.0, table, "scan rows")?, start, end, direction))
     }
 }
 
-/// Walks by seeking past the last row, so that the iterator can own the map.
+/// An iterator that seeks past the previous row at each step, so that it can own the map instead of borrowing it.
 struct Scan {
     rows: Arc<Map>,
     start: Bound<Bytes>,
@@ -237,7 +240,7 @@ impl Iterator for Scan {
     }
 }
 
-/// Whether no key can lie between; `BTreeMap::range` panics on some such bounds.
+/// Returns whether no key can be within the bounds. `BTreeMap::range` panics on some such bounds.
 fn is_empty(start: &Bound<Bytes>, end: &Bound<Bytes>) -> bool {
     match (start, end) {
         (Bound::Included(a), Bound::Included(b)) => a > b,
@@ -246,7 +249,8 @@ fn is_empty(start: &Bound<Bytes>, end: &Bound<Bytes>) -> bool {
     }
 }
 
-// A checkpoint: magic, then per table its name, row count and rows, each string as u32 length and bytes, all big-endian.
+// Checkpoint format: the magic bytes and the table count, then each table's name, row count and rows. Each byte string
+// is prefixed with its length as a u32. All integers are big-endian.
 fn encode(tables: &BTreeMap<Table, Arc<Map>>) -> Vec<u8> {
     let mut out = MAGIC.to_vec();
     let put = |out: &mut Vec<u8>, bytes: &[u8]| {

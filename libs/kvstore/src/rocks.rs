@@ -1,11 +1,13 @@
-//! RocksDB behind the [`Store`] trait.
+//! The RocksDB implementation of [`Store`].
 //!
-//! - No write-ahead log: every write is volatile until a flush, and `atomic_flush` makes each flush (asked for, or forced by full
-//!   memtables) cover all tables at one point of the write order. So a crash leaves a prefix, the same one in all tables.
-//! - [`Memory`] bounds what all stores of a process take together: one block cache, which also holds indexes and filters, and to
-//!   which memtables are charged.
-//! - Blocks are checksummed by RocksDB on disk and verified whenever one is read.
-//! - Values are copied once, out of the pinned block into [`Bytes`]: a value that kept its block pinned would let callers hold the cache.
+//! - The write-ahead log is disabled, so writes are not durable until a flush. `atomic_flush` makes each flush, whether
+//!   explicit or caused by full memtables, cover all tables up to the same write. A crash therefore leaves the same
+//!   prefix of writes in all tables.
+//! - [`MemoryBudget`] limits the total memory of all stores that share it. They use one block cache, which also holds
+//!   indexes and filters, and to which memtables are charged.
+//! - RocksDB checksums blocks on disk and verifies them on every read.
+//! - Values are copied once, from the pinned block into [`Bytes`]. Returning pinned values would let callers prevent
+//!   cache eviction.
 
 mod options;
 mod reads;
@@ -34,14 +36,15 @@ pub use sorted::SortedWriter;
 
 use crate::{Batch, Direction, Error, Op, Read, Result, Row, Rows, Store, Table, TableOptions};
 
-/// Name of the column family that RocksDB insists on; unused.
+/// The name of the column family that RocksDB requires. O3 does not use it.
 const DEFAULT_FAMILY: &str = "default";
-/// A scan that passes over more deleted rows than this has the memtables flushed, where
+/// A scan that skips more deleted rows than this triggers a flush. Compaction can drop deleted rows only after they are
+/// flushed, and without further writes nothing else would flush them.
 const DELETED_MAX: u64 = 1024;
-/// its table has so many bytes in them: only in files can a compaction drop deleted rows, and without further writes nothing else would flush them.
+/// A scan triggers that flush only if its table's active memtable has at least this many bytes.
 const DELETED_BYTES_MIN: u64 = 1 << 20;
 
-/// A store on disk.
+/// A store that is backed by a RocksDB database.
 pub struct RocksStore {
     db: DB,
     path: PathBuf,
@@ -49,15 +52,16 @@ pub struct RocksStore {
     write_options: WriteOptions,
     reads: Reads,
     resident: Resident,
-    /// Dropped after the database, whose end waits for them.
+    /// Must be dropped after `db`, because closing the database waits for background work.
     _threads: threads::Threads,
 }
 
 impl RocksStore {
-    /// Opens the store in the folder `path`, made where it is absent, with these tables, made where they are absent.
+    /// Opens the store in the directory `path`, creating the store and any missing tables.
     ///
     /// # Errors
-    /// Where the store is damaged or locked by another process, or has a table that is not in `tables` (written by a newer version).
+    /// Fails if the store is corrupt, is locked by another process, or contains a table that is not in `tables` because
+    /// a newer version wrote it.
     pub fn open(path: &Path, tables: &[(Table, TableOptions)], options: &RocksOptions) -> Result<Self> {
         let attempted = || format!("open store `{}`", path.display());
         RealDisk.create_dir_all(path).map_err(|source| Error::Io { attempted: attempted(), source })?;
@@ -90,14 +94,14 @@ impl RocksStore {
         Ok(store)
     }
 
-    /// The folder it lies in.
+    /// Returns the store's directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Rewrites a range of a table, which drops deleted rows from disk. Takes long.
+    /// Compacts a range of a table, which removes deleted rows from disk. This can take a long time.
     pub fn compact(&self, table: Table, start: Option<&[u8]>, end: Option<&[u8]>) -> Result<()> {
-        let family = self.family(table, "compact")?;
+        let family = self.family(table, "compact rows")?;
         self.db.compact_range_cf(family, start, end);
         Ok(())
     }
@@ -111,7 +115,8 @@ impl RocksStore {
         self.tables.iter().filter_map(|table| self.db.cf_handle(table.0))
     }
 
-    /// Begins a flush of all tables where `table` is worth it. It goes on in the background, and a compaction follows.
+    /// Starts a background flush of all tables, unless the memtable of `table` is small. A compaction follows the
+    /// flush.
     fn flush_deleted(&self, table: Table) {
         let Some(family) = self.db.cf_handle(table.0) else { return };
         let waiting = self.db.property_int_value_cf(family, properties::CUR_SIZE_ACTIVE_MEM_TABLE);
@@ -121,7 +126,7 @@ impl RocksStore {
         let mut options = FlushOptions::default();
         options.set_wait(false);
         if let Err(error) = self.db.flush_cfs_opt(&self.families().collect::<Vec<_>>(), &options) {
-            tracing::warn!(%error, store = %self.path.display(), "deleted rows could not be flushed");
+            tracing::warn!(%error, store = %self.path.display(), "failed to start a flush of deleted rows");
         }
     }
 
@@ -137,8 +142,9 @@ impl RocksStore {
         end: Bound<&[u8]>,
         direction: Direction,
     ) -> Result<Rows<'_>> {
-        let family = self.family(table, "scan")?;
-        // RocksDB's lower bound is inclusive, the upper exclusive; the key right after another is that key and a zero byte.
+        let family = self.family(table, "scan rows")?;
+        // RocksDB's lower bound is inclusive and its upper bound is exclusive. Appending a zero byte to a key gives its
+        // immediate successor.
         let after = |key: &[u8]| [key, &[0]].concat();
         let lower = match start {
             Bound::Included(key) => key.to_vec(),
@@ -163,7 +169,7 @@ impl RocksStore {
         if let Some(upper) = upper {
             options.set_iterate_upper_bound(upper);
         }
-        // Before the first row is looked for: most deleted ones may lie before it.
+        // Read the counter before the first seek, which may skip most of the deleted rows.
         let skipped_before = deleted_skipped();
         let mut rows = self.db.raw_iterator_cf_opt(family, options);
         match direction {
@@ -179,7 +185,8 @@ fn convert(attempted: String, error: &rocksdb::Error) -> Error {
 }
 
 fn classify(attempted: String, kind: ErrorKind, text: &str) -> Error {
-    // A sector that does not read, as RocksDB's io_posix.cc words it: what was in it is lost, and the disk may be good for all else.
+    // Detect an unreadable sector by the wording in RocksDB's `io_posix.cc`. It counts as corruption, because the
+    // sector's data is lost but the rest of the disk may be healthy.
     let is_unreadable =
         text.contains("Input/output error") && ["While pread", "While reading"].iter().any(|read| text.contains(read));
     match kind {
@@ -201,14 +208,14 @@ impl Read for RocksStore {
         if let Some(found) = self.resident.get(table, key) {
             return Ok(found);
         }
-        let family = self.family(table, "get")?;
+        let family = self.family(table, "read a row")?;
         let found = self.reads.count(|| self.db.get_pinned_cf(family, key));
-        found.map(copied).map_err(|e| self.error("get", &e))
+        found.map(copied).map_err(|e| self.error("read a row", &e))
     }
 
     fn multi_get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>> {
-        let found = self.db.batched_multi_get_cf(self.family(table, "get")?, keys, false);
-        found.into_iter().map(|value| value.map(copied).map_err(|e| self.error("get", &e))).collect()
+        let found = self.db.batched_multi_get_cf(self.family(table, "read rows")?, keys, false);
+        found.into_iter().map(|value| value.map(copied).map_err(|e| self.error("read rows", &e))).collect()
     }
 
     fn scan(&self, table: Table, start: Bound<&[u8]>, end: Bound<&[u8]>, direction: Direction) -> Result<Rows<'_>> {
@@ -221,7 +228,7 @@ impl Store for RocksStore {
         let size: usize = batch.ops.iter().map(|op| op.size() + 16).sum();
         let mut rows = WriteBatch::with_capacity_bytes(size);
         for op in &batch.ops {
-            let family = self.family(op.table(), "write")?;
+            let family = self.family(op.table(), "write a batch")?;
             match op {
                 Op::Put { key, value, .. } => rows.put_cf(family, key, value),
                 Op::Delete { key, .. } => rows.delete_cf(family, key),
@@ -230,14 +237,14 @@ impl Store for RocksStore {
             }
         }
         self.resident
-            .follow(batch, || self.db.write_opt(rows, &self.write_options).map_err(|e| self.error("write", &e)))
+            .follow(batch, || self.db.write_opt(rows, &self.write_options).map_err(|e| self.error("write a batch", &e)))
     }
 
     fn flush(&self) -> Result<()> {
         let families: Vec<&ColumnFamily> = self.families().collect();
         let mut options = FlushOptions::default();
         options.set_wait(true);
-        self.db.flush_cfs_opt(&families, &options).map_err(|e| self.error("flush", &e))
+        self.db.flush_cfs_opt(&families, &options).map_err(|e| self.error("flush writes", &e))
     }
 
     fn snapshot(&self) -> Box<dyn Read + '_> {
@@ -246,7 +253,7 @@ impl Store for RocksStore {
 
     fn checkpoint(&self, path: &Path) -> Result<()> {
         self.flush()?;
-        let attempted = format!("checkpoint to `{}`", path.display());
+        let attempted = format!("create checkpoint `{}` of the tables", path.display());
         Checkpoint::new(&self.db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(path))
             .map_err(|e| self.error(&attempted, &e))
@@ -256,7 +263,7 @@ impl Store for RocksStore {
         let size = |family| match self.db.property_int_value_cf(family, properties::CUR_SIZE_ALL_MEM_TABLES) {
             Ok(size) => size.unwrap_or(0),
             Err(error) => {
-                tracing::warn!(%error, store = %self.path.display(), "size of memtables unknown");
+                tracing::warn!(%error, store = %self.path.display(), "failed to query the size of the memtables");
                 0
             }
         };
@@ -271,17 +278,17 @@ struct Snapshot<'a> {
 
 impl Read for Snapshot<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
-        let family = self.store.family(table, "get")?;
+        let family = self.store.family(table, "read a row")?;
         let found = self.store.reads.count(|| self.snapshot.get_pinned_cf(family, key));
-        found.map(copied).map_err(|e| self.store.error("get", &e))
+        found.map(copied).map_err(|e| self.store.error("read a row", &e))
     }
 
     fn multi_get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>> {
         let mut options = ReadOptions::default();
         options.set_snapshot(&self.snapshot);
-        let family = self.store.family(table, "get")?;
+        let family = self.store.family(table, "read rows")?;
         let found = self.store.db.batched_multi_get_cf_opt(family, keys.iter().copied(), false, &options);
-        found.into_iter().map(|value| value.map(copied).map_err(|e| self.store.error("get", &e))).collect()
+        found.into_iter().map(|value| value.map(copied).map_err(|e| self.store.error("read rows", &e))).collect()
     }
 
     fn scan(&self, table: Table, start: Bound<&[u8]>, end: Bound<&[u8]>, direction: Direction) -> Result<Rows<'_>> {
@@ -314,9 +321,9 @@ impl Iterator for Scan<'_> {
             return None;
         }
         let Some((key, value)) = self.rows.item() else {
-            // The end of the rows and a failed read look alike until the status is asked for.
+            // Only the iterator's status distinguishes the end of the rows from a failed read.
             self.ended = true;
-            return self.rows.status().err().map(|e| Err(self.store.error("scan", &e)));
+            return self.rows.status().err().map(|e| Err(self.store.error("scan rows", &e)));
         };
         let row = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
         match self.direction {

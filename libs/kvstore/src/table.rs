@@ -1,21 +1,22 @@
 //! Names and kinds of tables.
 
-/// A table (a RocksDB column family). A role lists its tables as constants.
+/// The name of a table, which is a RocksDB column family. Each role declares its tables as constants.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Table(pub &'static str);
 
-/// How a table is used, which decides how it is stored.
+/// A table's access pattern, which determines how it is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum TableOptions {
     /// Point reads and ordered scans.
     #[default]
     Rows,
-    /// The same, of a table with few rows that most operations read: they are in memory too. 100,000 short rows take some 20 MB.
+    /// Like [`TableOptions::Rows`], for a small table that most operations read. All rows are also kept in memory,
+    /// where 100,000 short rows take about 20 MB.
     Few,
-    /// As [`TableOptions::Rows`], with many rows that callers page through while others delete long runs of them.
+    /// Like [`TableOptions::Rows`], for a large table that callers page through while others delete long runs of rows.
     Listing,
-    /// Consumed in order and deleted: tombstones must not pile up under a scan.
+    /// Rows are consumed in order and then deleted. Tombstones must not accumulate, because they slow down scans.
     Queue,
-    /// Large values, kept apart from keys (blob files), read by point.
+    /// Large values that are accessed by point reads. They are stored in blob files, separately from their keys.
     Values,
 }

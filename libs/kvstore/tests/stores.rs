@@ -1,4 +1,4 @@
-//! Both stores under the conformance suite, and what a crash leaves of each.
+//! Runs the conformance suite on both stores, and tests their state after a crash.
 
 use std::ops::Bound;
 use std::path::Path;
@@ -13,7 +13,7 @@ use ozone_kvstore::rocks::{Memory, RocksOptions, RocksStore};
 use ozone_kvstore::{Batch, Direction, Error, Op, Read, Store, Table, TableOptions};
 use proptest::prelude::*;
 
-/// Keys from few letters, so that steps meet; 0x00 and 0xff among them.
+/// Generates keys from a small alphabet, including 0x00 and 0xff, so that steps often use the same keys.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     prop::collection::vec(prop::sample::select(vec![0u8, b'a', b'b', 0xff]), 0..4)
 }
@@ -56,8 +56,8 @@ fn small() -> RocksOptions {
     RocksOptions { memory: Memory::new(8 << 20, 1 << 20), ..RocksOptions::default() }
 }
 
-/// A store and the folder that goes with it.
-struct Kept(RocksStore, #[expect(dead_code, reason = "removed on drop")] tempfile::TempDir);
+/// A RocksDB store that owns its temporary directory.
+struct Kept(RocksStore, #[expect(dead_code, reason = "the directory is removed on drop")] tempfile::TempDir);
 
 impl Read for Kept {
     fn get(&self, table: Table, key: &[u8]) -> ozone_kvstore::Result<Option<Bytes>> {
@@ -106,7 +106,7 @@ fn both_stores_conform() {
     conformance::suite(|| Box::new(rocks()));
 }
 
-/// All rows away, through the trait, so that one RocksDB serves all cases of a property.
+/// Deletes all rows, so that one RocksDB instance can serve all cases of a property test.
 fn clear(store: &dyn Store) {
     let mut batch = Batch::new();
     for (table, key) in conformance::contents(store).into_keys() {
@@ -126,7 +126,7 @@ fn both_stores_behave_as_the_model() {
     });
 }
 
-/// Batches that write their own number into two tables, as a caller's log position.
+/// Returns a batch that writes its own number to every table, as a caller writes its log position.
 fn numbered(number: u32, filler: usize) -> Batch {
     let mut batch = Batch::new();
     for (table, _) in TABLES {
@@ -136,7 +136,7 @@ fn numbered(number: u32, filler: usize) -> Batch {
     batch
 }
 
-/// The position found, after checking that exactly the batches up to it are there, in every table.
+/// Returns the stored position, after asserting that every table contains exactly the batches up to that position.
 fn prefix_held(store: &dyn Read, filler: usize) -> u32 {
     let position = store.get(TABLES[0].0, b"position").unwrap();
     let position = position.map_or(0, |bytes| u32::from_be_bytes(bytes[..].try_into().unwrap()));
@@ -144,7 +144,7 @@ fn prefix_held(store: &dyn Read, filler: usize) -> u32 {
     for number in 1..=position {
         conformance::apply(&mut should, &numbered(number, filler));
     }
-    assert_eq!(conformance::contents(store), should, "all tables agree on the prefix up to {position}");
+    assert_eq!(conformance::contents(store), should, "all tables should contain the prefix up to {position}");
     position
 }
 
@@ -169,16 +169,18 @@ fn a_crash_of_the_twin_leaves_a_prefix_from_the_last_flush_on() {
         store.crash(&SeededRng::new(seed));
         assert_eq!(prefix_held(&store, 3), held + 1);
     }
-    assert!(least && most, "both ends occur");
+    assert!(least && most, "some crash should lose all unflushed batches, and some should lose none");
 }
 
-/// What kill -9 leaves: the files as they are now. The manifest goes first: what it names is complete by then.
+/// Copies a running store's files, to simulate the state after `kill -9`.
+///
+/// The manifest is copied first, because all files that it refers to are complete by then.
 fn image(from: &Path, to: &Path) {
     let mut names: Vec<_> = std::fs::read_dir(from).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     names.retain(|name| name != "LOCK");
     names.sort_by_key(|name| name.as_encoded_bytes()[0].is_ascii_digit());
     for name in names {
-        // A file that nothing names any more may go meanwhile.
+        // RocksDB may delete an obsolete file concurrently.
         if let Err(error) = std::fs::copy(from.join(&name), to.join(&name)) {
             assert_eq!(error.kind(), std::io::ErrorKind::NotFound);
         }
@@ -201,7 +203,7 @@ fn a_killed_rocksdb_holds_exactly_what_was_flushed() {
     assert_eq!(prefix_held(&reopened, 3), 4);
     drop(store);
     let closed = RocksStore::open(folder.path(), &TABLES, &RocksOptions::default()).unwrap();
-    assert!(prefix_held(&closed, 3) >= 4, "an orderly end may hold more, never less");
+    assert!(prefix_held(&closed, 3) >= 4, "a clean shutdown should keep at least the flushed writes");
 }
 
 #[test]
@@ -213,7 +215,8 @@ fn flushes_forced_by_memory_cut_all_tables_at_one_batch() {
         store.write(&numbered(number, 20_000)).unwrap();
         if number % 15 == 0 {
             let killed = tempfile::tempdir().unwrap();
-            // A flush may be running: its files count once the manifest names them; a copy of a moment's mix may not open at all.
+            // A flush may be in progress. Its files count only once the manifest lists them, and a copy taken during
+            // the flush may fail to open.
             image(folder.path(), killed.path());
             if let Ok(reopened) = RocksStore::open(killed.path(), &TABLES, &small()) {
                 let held = prefix_held(&reopened, 20_000);
@@ -223,7 +226,7 @@ fn flushes_forced_by_memory_cut_all_tables_at_one_batch() {
             }
         }
     }
-    assert!(forced > 0, "memory of 1 MiB forced flushes of 3.6 MiB");
+    assert!(forced > 0, "writing several MiB to 1 MiB of memtables should force a flush");
 }
 
 #[test]
@@ -246,7 +249,11 @@ fn a_scan_over_many_deleted_rows_has_them_flushed() {
     assert_eq!(count(), 4);
     let begun = std::time::Instant::now();
     while store.unflushed_bytes() > waiting / 2 {
-        assert!(begun.elapsed() < std::time::Duration::from_secs(30), "{} bytes wait", store.unflushed_bytes());
+        assert!(
+            begun.elapsed() < std::time::Duration::from_secs(30),
+            "{} bytes are still unflushed",
+            store.unflushed_bytes()
+        );
         std::thread::yield_now();
     }
     assert_eq!(count(), 4);
@@ -262,12 +269,16 @@ fn checkpoints_open_as_stores_and_stand_still() {
         store.write(&numbered(1, 300)).unwrap();
         store.checkpoint(path).unwrap();
         store.write(&numbered(2, 300)).unwrap();
-        assert!(matches!(store.checkpoint(path), Err(Error::Io { .. })), "must not exist");
+        assert!(matches!(store.checkpoint(path), Err(Error::Io { .. })), "an existing path should be rejected");
         let copy = open();
         assert_eq!(prefix_held(copy.as_ref(), 300), 1);
         copy.write(&numbered(2, 300)).unwrap();
         copy.write(&numbered(3, 300)).unwrap();
-        assert_eq!((prefix_held(copy.as_ref(), 300), prefix_held(store, 300)), (3, 2), "apart from each other");
+        assert_eq!(
+            (prefix_held(copy.as_ref(), 300), prefix_held(store, 300)),
+            (3, 2),
+            "the stores should be independent"
+        );
     };
     let path = folder.path().join("checkpoint");
     check(&on_disk, &path, &|| Box::new(RocksStore::open(&path, &TABLES, &small()).unwrap()));
@@ -298,7 +309,7 @@ fn damage_and_foreign_tables_are_told_from_each_other() {
             let mut bytes = std::fs::read(&path).unwrap();
             let middle = bytes.len() / 3;
             bytes[middle] ^= 0x10;
-            #[expect(clippy::disallowed_methods, reason = "the damage itself")]
+            #[expect(clippy::disallowed_methods, reason = "the test corrupts the file on purpose")]
             std::fs::write(&path, bytes).unwrap();
         }
     }
@@ -315,7 +326,7 @@ fn damage_and_foreign_tables_are_told_from_each_other() {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the fault itself")]
+#[expect(clippy::disallowed_methods, reason = "the test injects a fault into the real file system")]
 fn a_store_whose_disk_hangs_keeps_no_other_from_flushing() {
     let folder = tempfile::tempdir().unwrap();
     let [hanging, sound] = ["hanging", "sound"].map(|name| {
@@ -325,17 +336,17 @@ fn a_store_whose_disk_hangs_keeps_no_other_from_flushing() {
         store.write(&batch).unwrap();
         store
     });
-    // Whichever table file comes next, to open it waits for a reader.
+    // Create a FIFO for each possible name of the next table file, so that opening it blocks until a reader appears.
     let pipes: Vec<_> = (1..100).map(|number| hanging.path().join(format!("{number:06}.sst"))).collect();
     assert!(std::process::Command::new("mkfifo").args(&pipes).status().unwrap().success());
     let (tell, flushed) = std::sync::mpsc::channel();
     std::thread::scope(|scope| {
         let hung = scope.spawn(|| tell.send(hanging.flush().is_ok()));
-        assert!(flushed.recv_timeout(Duration::from_millis(200)).is_err(), "it hangs");
+        assert!(flushed.recv_timeout(Duration::from_millis(200)).is_err(), "the flush should hang");
         scope.spawn(|| tell.send(sound.flush().is_ok()));
         let meanwhile = flushed.recv_timeout(Duration::from_secs(30));
         let open = |pipe| std::fs::File::options().read(true).write(true).open(pipe);
-        // One that is gone keeps nobody waiting.
+        // Unblock the flush by opening the FIFOs, then remove them so that they cannot block a later open.
         let _readers: Vec<_> = pipes.iter().map(open).collect();
         pipes.iter().for_each(|pipe| drop(std::fs::remove_file(pipe)));
         hung.join().unwrap().unwrap();

@@ -1,8 +1,8 @@
 //! Writes audit lines to the audit file. `ozone_common::telemetry` defines the record and its format.
 //!
-//! With a file, callers put lines into a bounded buffer that a thread writes within [`WRITE_DELAY`]; where the buffer is
-//! full the caller writes itself, so that the trail slows changes down rather than losing a line. Lines of the last moment
-//! before a kill -9 may be lost.
+//! Callers append lines to a bounded buffer, which a background thread writes within [`WRITE_DELAY`]. If the buffer is
+//! full, the caller writes it synchronously, so that a slow disk delays operations instead of losing lines. The most
+//! recent lines may be lost on `kill -9`.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -11,9 +11,9 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::{RateLimit, RotatingFile};
 
-/// How long a line may wait in memory.
+/// Maximum time that a line stays buffered in memory.
 const WRITE_DELAY: Duration = Duration::from_millis(100);
-// LIMIT: bytes that wait in memory.
+// LIMIT: maximum number of buffered bytes.
 const BUFFER_MAX: usize = 1 << 20;
 
 struct Trail {
@@ -40,7 +40,7 @@ pub fn append(format: impl FnOnce() -> String) {
     }
 }
 
-/// Writes what still waits in memory; for the end of a process.
+/// Writes all buffered audit lines. Call this before the process exits.
 pub fn flush_audit() {
     if let Some(trail) = TRAIL.get() {
         trail.write_out();
@@ -51,10 +51,10 @@ pub fn flush_audit() {
 pub fn start(file: RotatingFile) {
     let trail = Trail { buffer: Mutex::default(), filled: Condvar::new(), file: Mutex::new(file) };
     if TRAIL.set(trail).is_err() {
-        return; // `init` runs once
+        return; // The writer has already been started.
     }
     let started = std::thread::Builder::new().name("audit".into()).stack_size(128 << 10).spawn(|| {
-        let trail = TRAIL.get().expect("it was set before this thread was started");
+        let trail = TRAIL.get().expect("the writer is set before this thread starts");
         loop {
             let mut buffer = trail.buffer.lock();
             while buffer.is_empty() {
@@ -66,13 +66,14 @@ pub fn start(file: RotatingFile) {
         }
     });
     if let Err(error) = started {
-        tracing::error!(%error, "no thread for the audit trail; lines wait until the buffer is full");
+        tracing::error!(%error, "failed to start the audit thread; lines will be written only when the buffer is full");
     }
 }
 
 impl Trail {
     fn write_out(&self) {
-        // ORDER: the file's lock is taken first, so that buffers reach the file in the order in which they were filled.
+        // ORDER: lock the file before taking the buffer, so that buffers are written in the order in which they were
+        // filled.
         let mut file = self.file.lock();
         let lines = std::mem::take(&mut *self.buffer.lock());
         if lines.is_empty() {
@@ -81,7 +82,8 @@ impl Trail {
         if let Err(error) = file.append(&lines) {
             static LIMIT: RateLimit = RateLimit::every_ms(10_000);
             if let Some(held_back) = LIMIT.pass() {
-                tracing::error!(%error, held_back, lines = %String::from_utf8_lossy(&lines), "cannot write the audit trail");
+                let lines = String::from_utf8_lossy(&lines);
+                tracing::error!(%error, held_back, %lines, "failed to write to the audit file");
             }
         }
     }

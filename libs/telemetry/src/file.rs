@@ -1,11 +1,11 @@
-//! An append-only text file that starts anew when it is large, keeping a few older ones.
+//! An append-only log file with size-based rotation.
 
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-// LIMIT: bytes of one file.
+// LIMIT: maximum size of one file, in bytes.
 const FILE_LENGTH_MAX: u64 = 64 << 20;
 
 /// An append-only file that is rotated when it reaches 64 MiB.
@@ -43,10 +43,11 @@ impl RotatingFile {
         Ok(())
     }
 
-    #[expect(clippy::disallowed_methods, reason = "logs are not users' data")]
+    #[expect(clippy::disallowed_methods, reason = "logs are not user data")]
     fn rotate(&mut self) -> io::Result<()> {
         if !self.path.exists() {
-            // Somebody took it away, or the last attempt got no further: there is nothing to keep, and the older ones stay.
+            // The file was removed externally, or the previous rotation failed after renaming it. Recreate it without
+            // shifting the older files.
             (self.file, self.length) = (open_append(&self.path)?, 0);
             return Ok(());
         }
@@ -64,14 +65,14 @@ impl RotatingFile {
         self.file = open_append(&self.path)?;
         self.length = 0;
         if let Err(error) = self.file.set_permissions(permissions) {
-            // Not through `tracing`, which is writing to this file.
+            // Use stderr, because `tracing` may be writing to this file.
             eprintln!("failed to copy the mode of the rotated log to `{}`: {error}", self.path.display());
         }
         Ok(())
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "logs are not users' data")]
+#[expect(clippy::disallowed_methods, reason = "logs are not user data")]
 fn open_append(path: &Path) -> io::Result<File> {
     if let Some(folder) = path.parent() {
         std::fs::create_dir_all(folder)?;
@@ -84,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "logs are not users' data")]
+    #[expect(clippy::disallowed_methods, reason = "logs are not user data")]
     fn a_full_file_moves_aside_and_the_oldest_goes() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("logs/audit.log");
@@ -103,8 +104,8 @@ mod tests {
         assert_eq!(read("audit.log").as_deref(), Some("gggggggg\nh\n"), "an existing file is appended to");
         std::fs::remove_file(&path).unwrap();
         file.append(&[b'i'; 100]).unwrap();
-        assert_eq!(read("audit.log").map(|text| text.len()), Some(100), "it is made again");
-        assert_eq!(read("audit.log.1").as_deref(), Some("ffffffff\n"), "and no older one goes for it");
+        assert_eq!(read("audit.log").map(|text| text.len()), Some(100), "a removed file is recreated");
+        assert_eq!(read("audit.log.1").as_deref(), Some("ffffffff\n"), "recreating the file does not shift older ones");
     }
 
     #[test]

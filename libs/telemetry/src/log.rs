@@ -1,4 +1,4 @@
-//! Logs of this process: `tracing` events, filtered, to stderr or a file.
+//! Sets up logging: filtered `tracing` events are written to stderr or to a file.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,19 +11,20 @@ use tracing_subscriber::fmt::MakeWriter;
 
 use crate::{RotatingFile, audit_file};
 
-/// The section `telemetry`.
+/// The `telemetry` section of the settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TelemetryConfig {
-    /// What is logged, in the words of `RUST_LOG`: `info,ozone_om=debug`. The variable `RUST_LOG` wins where it is set.
+    /// The log filter in `RUST_LOG` syntax, such as `info,ozone_om=debug`. The `RUST_LOG` environment variable
+    /// overrides this setting.
     pub log_filter: String,
-    /// Where logs go; stderr where absent. The file is rotated at 64 MiB.
+    /// The log file, which is rotated at 64 MiB. If not set, logs go to stderr.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_file: Option<PathBuf>,
-    /// Where audit lines go; among the logs, under the target `audit`, where absent. Starts anew as the log file does.
+    /// The audit log file, which is rotated at 64 MiB. If not set, audit lines go to the log with the target `audit`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub audit_file: Option<PathBuf>,
-    /// How many rotated files are kept, of the log and of the audit trail each; at least one is always kept.
+    /// Number of rotated files to keep, for the log and the audit log separately. At least one is always kept.
     pub rotated_files: u32,
 }
 
@@ -33,31 +34,31 @@ impl Default for TelemetryConfig {
     }
 }
 
-/// Why logging could not start.
+/// An error while setting up logging.
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
-    /// The filter does not parse.
-    #[error("`telemetry.log_filter` = `{filter}` is not valid: {source}; such as `info,ozone_om=debug`")]
+    /// The log filter is invalid.
+    #[error("invalid `telemetry.log_filter` or RUST_LOG `{filter}`: {source}; example: `info,ozone_om=debug`")]
     Filter {
-        /// As given.
+        /// The text of the filter.
         filter: String,
-        /// What the parser says.
+        /// The parser's error.
         source: tracing_subscriber::filter::ParseError,
     },
-    /// A file cannot be opened.
-    #[error("cannot open `{}`: {source}", path.display())]
+    /// The log file or the audit file cannot be opened.
+    #[error("failed to open log file `{}`: {source}", path.display())]
     Open {
-        /// Which.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// It was called before.
-    #[error("logging of this process has started already")]
+    /// Logging was already initialized.
+    #[error("logging is already initialized in this process")]
     Twice,
 }
 
-/// Starts the logs and the audit trail of this process, and logs panics before they end it.
+/// Initializes logging and the audit log for this process, and installs a panic hook that logs panics.
 ///
 /// # Errors
 /// See [`TelemetryError`].
@@ -66,7 +67,7 @@ pub fn init(config: &TelemetryConfig) -> Result<(), TelemetryError> {
     let asked = std::env::var("RUST_LOG").ok().filter(|text| !text.is_empty());
     let mut filter = asked.unwrap_or_else(|| config.log_filter.clone());
     if config.audit_file.is_some() && !filter.contains("audit") {
-        filter.push_str(",audit=off"); // the lines have a file of their own
+        filter.push_str(",audit=off"); // Audit lines go to their own file instead.
     }
     let parsed = EnvFilter::builder().parse(&filter).map_err(|source| TelemetryError::Filter { filter, source })?;
     let open = |path: &PathBuf| {
@@ -112,7 +113,7 @@ impl io::Write for Sink {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         match self {
             Self::Stderr => io::stderr().write_all(line)?,
-            // A log that cannot be written must not stop the service; the line is shown where somebody may see it.
+            // A failure to write the log must not stop the service, so fall back to stderr.
             Self::File(file) => {
                 if file.lock().append(line).is_err() {
                     io::stderr().write_all(line)?;

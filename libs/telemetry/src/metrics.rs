@@ -1,7 +1,8 @@
-//! Metrics of this process, in Prometheus' text form.
+//! Exports the metrics of this process in the Prometheus text format.
 //!
-//! One recorder serves every role of the process; names say which role counts (`ozone_<role>_…`). Histograms keep their
-//! samples until they are folded into buckets, which [`render_metrics`] does, and else a thread every few seconds.
+//! All roles in a process share one recorder, and metric names include the role (`ozone_<role>_…`). Histograms buffer
+//! their samples until they are aggregated into buckets, either by [`render_metrics`] or by a background thread every
+//! few seconds.
 
 use std::fmt::Write as _;
 use std::sync::OnceLock;
@@ -9,13 +10,13 @@ use std::time::Duration;
 
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 
-/// How often samples are folded into buckets.
+/// Interval at which histogram samples are aggregated into buckets.
 const FOLD_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Bounds of latency histograms (`…_seconds`).
+/// Bucket bounds of latency histograms (`…_seconds`).
 const SECONDS: [f64; 16] =
     [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0];
-/// Bounds of histograms of sizes (`…_bytes`): 256 B to 1 GiB.
+/// Bucket bounds of size histograms (`…_bytes`), from 256 B to 1 GiB.
 const BYTES: [f64; 12] = [
     256.0,
     1024.0,
@@ -30,12 +31,12 @@ const BYTES: [f64; 12] = [
     268_435_456.0,
     1_073_741_824.0,
 ];
-/// Bounds of all other histograms: counts, such as of a batch.
+/// Bucket bounds of all other histograms, which record counts such as the number of calls in a batch.
 const COUNTS: [f64; 13] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 4096.0, 16384.0];
 
 static HANDLE: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
 
-/// Makes this process count. Further calls do nothing.
+/// Installs the global metrics recorder. Later calls have no effect.
 pub fn install_metrics() {
     HANDLE.get_or_init(|| {
         let recorder = PrometheusBuilder::new()
@@ -46,7 +47,7 @@ pub fn install_metrics() {
             .build_recorder();
         let handle = recorder.handle();
         if metrics::set_global_recorder(recorder).is_err() {
-            tracing::warn!("another recorder counts this process's metrics; `/metrics` will be empty");
+            tracing::warn!("another metrics recorder is already installed; `/metrics` will be empty");
             return None;
         }
         let fold = handle.clone();
@@ -57,13 +58,13 @@ pub fn install_metrics() {
             }
         });
         if let Err(error) = folding {
-            tracing::error!(%error, "no thread to fold metrics; they are folded when read");
+            tracing::error!(%error, "failed to start the metrics thread; samples will accumulate until scraped");
         }
         Some(handle)
     });
 }
 
-/// All metrics, with the process's own (CPU seconds, resident bytes, threads, open files).
+/// Renders all metrics, including the process's CPU time, resident memory, threads and open files.
 pub fn render_metrics() -> String {
     let mut text = HANDLE.get().and_then(Option::as_ref).map(PrometheusHandle::render).unwrap_or_default();
     let own = process();
@@ -80,7 +81,7 @@ pub fn render_metrics() -> String {
     text
 }
 
-/// What the kernel knows of this process; `None` where `/proc` does not say.
+/// The resource usage of this process. A field is `None` if `/proc` does not provide it.
 struct Process {
     cpu_seconds: Option<f64>,
     resident_bytes: Option<f64>,

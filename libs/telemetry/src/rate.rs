@@ -1,33 +1,34 @@
-//! Repeated warnings: the first of an interval is logged, the others are counted.
+//! Rate limiting for repeated log messages: the first in each interval is logged, and the rest are counted.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Lets one message through per interval and counts what it held back.
+/// Allows one log message per interval, and counts the suppressed ones.
 ///
 /// ```
 /// use ozone_telemetry::RateLimit;
 /// static LIMIT: RateLimit = RateLimit::every_ms(10_000);
-/// if let Some(held_back) = LIMIT.pass() {
-///     tracing::warn!(held_back, "peer does not answer");
+/// if let Some(suppressed) = LIMIT.pass() {
+///     tracing::warn!(suppressed, "peer is not responding");
 /// }
 /// ```
 #[derive(Debug)]
 pub struct RateLimit {
     interval_ms: u64,
-    /// Boot time in milliseconds from which the next message passes.
+    /// The time since boot, in milliseconds, at which the next message is allowed.
     next_ms: AtomicU64,
     held_back: AtomicU64,
 }
 
 impl RateLimit {
-    /// One message per `interval_ms` milliseconds.
+    /// Creates a limit of one message per `interval_ms` milliseconds.
     pub const fn every_ms(interval_ms: u64) -> Self {
         Self { interval_ms, next_ms: AtomicU64::new(0), held_back: AtomicU64::new(0) }
     }
 
-    /// Whether a message may pass now: `Some` with the number of those held back since the last that did.
+    /// Checks whether a message may be logged now. If so, returns the number of messages suppressed since the last
+    /// logged one.
     pub fn pass(&self) -> Option<u64> {
         let boot = clock_gettime(ClockId::Boottime);
         self.pass_at(boot.tv_sec as u64 * 1000 + boot.tv_nsec as u64 / 1_000_000)

@@ -1,14 +1,17 @@
-//! CRC32C of four windows at once.
+//! Computes the CRC32C of four windows in parallel.
 //!
-//! The instruction takes three cycles and a new one can begin with each, so a single sum keeps it a third busy. A library has to split a message and fold the parts
-//! together again; windows are apart by themselves. On AMD Zen 3 this takes 0.7 of the library's time for windows of 16 KiB, and 0.45 for Hadoop's of 512 bytes. With
-//! AVX-512 the library folds 64 bytes a step, and is left to it.
+//! The `crc32` instruction has a latency of three cycles but a throughput of one per cycle, so a single checksum uses
+//! only a third of its capacity. A library must split one message and recombine the parts, whereas windows are already
+//! independent. On AMD Zen 3, this module takes 0.7 of the time of `crc_fast` for 16 KiB windows, and 0.45 for Hadoop's
+//! 512-byte windows. With AVX-512, `crc_fast` folds 64 bytes per step and is used instead.
 
-#![expect(unsafe_code, reason = "an instruction that not every processor has")]
+#![expect(unsafe_code, reason = "uses an SSE 4.2 instruction after detecting it at run time")]
 
 use std::arch::x86_64::_mm_crc32_u64;
 
-/// Sums the first windows of `size` bytes, as many as this is the faster way for, and gives the bytes behind them.
+/// Appends the CRCs of the leading `size`-byte windows to `crcs`, four at a time, and returns the remaining bytes.
+///
+/// Returns all of `bytes` if this method is unsupported or slower than `crc_fast`.
 pub(super) fn sum<'a>(bytes: &'a [u8], size: usize, crcs: &mut Vec<u32>) -> &'a [u8] {
     let library_is_faster = is_x86_feature_detected!("avx512vl") && is_x86_feature_detected!("vpclmulqdq");
     if library_is_faster || !size.is_multiple_of(8) || !is_x86_feature_detected!("sse4.2") {
@@ -17,13 +20,13 @@ pub(super) fn sum<'a>(bytes: &'a [u8], size: usize, crcs: &mut Vec<u32>) -> &'a 
     let groups = bytes.chunks_exact(4 * size);
     let rest = groups.remainder();
     for group in groups {
-        // SAFETY: the processor has SSE 4.2, as was just asked.
+        // SAFETY: the check above confirmed that the processor supports SSE 4.2.
         crcs.extend(unsafe { quarters(group.as_chunks().0) });
     }
     rest
 }
 
-/// CRC32C of each quarter.
+/// Returns the CRC32C of each quarter of `words`.
 #[target_feature(enable = "sse4.2")]
 fn quarters(words: &[[u8; 8]]) -> [u32; 4] {
     let length = words.len() / 4;

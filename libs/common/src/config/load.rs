@@ -1,4 +1,4 @@
-//! Reading settings: defaults, then the file, then the environment, then flags.
+//! Loads settings from defaults, a file, environment variables and flags, in increasing order of precedence.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -9,43 +9,43 @@ use toml::{Table, Value};
 
 use super::alias::{ALIASES, Alias, rename_in_file, rename_override};
 
-/// What stands before the environment variables that are settings.
+/// The prefix of environment variables that override settings.
 const ENV_PREFIX: &str = "OZONE__";
 
-/// Why settings could not be read.
+/// An error while loading settings.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
-    #[error("cannot read the settings in `{}`: {source}", path.display())]
+    #[error("failed to read the settings file `{}`: {source}", path.display())]
     Read {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// What is written there is not valid.
+    /// A setting or the file's syntax is invalid.
     #[error("{origin}: {message}")]
     Invalid {
         /// The file and line, the environment variable, or the flag.
         origin: String,
-        /// What is wrong and what would be right.
+        /// Describes the problem and the expected value.
         message: String,
     },
 }
 
-/// Where settings come from; later ones win.
+/// The sources of settings. Each field overrides the previous ones.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
     /// A TOML file.
     pub file: Option<PathBuf>,
-    /// Environment variables; those that do not start with `OZONE__` are passed over.
+    /// Environment variables. Variables that do not start with `OZONE__` are ignored.
     pub env: Vec<(String, String)>,
-    /// `section.key` and value, as given by flags.
+    /// Pairs of `section.key` and value from command-line flags.
     pub flags: Vec<(String, String)>,
 }
 
 impl Sources {
-    /// A file, and this process's environment.
+    /// Combines `file` with the environment variables of this process.
     pub fn of_process(file: Option<PathBuf>) -> Self {
         let env = std::env::vars_os()
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -55,10 +55,11 @@ impl Sources {
     }
 }
 
-/// Reads settings. What no source names keeps the value that `T`'s `serde(default)` gives it.
+/// Loads settings. A setting that no source specifies keeps the value from `T`'s `serde(default)`.
 ///
 /// # Errors
-/// A file that cannot be read; a value of the wrong type; a name that is not known (the nearest known one is named).
+/// Fails if the file cannot be read, a value has the wrong type, or a name is unknown. The error for an unknown name
+/// suggests the closest known one.
 pub fn load<T: DeserializeOwned>(sources: &Sources) -> Result<T, ConfigError> {
     let mut table = match &sources.file {
         Some(path) => {
@@ -83,10 +84,10 @@ pub fn load<T: DeserializeOwned>(sources: &Sources) -> Result<T, ConfigError> {
         .map_err(|error| ConfigError::Invalid { origin: "settings".into(), message: explain(error.message()) })
 }
 
-/// Reads the text of a settings file; `path` is for messages only.
+/// Parses the text of a settings file. `path` is used only in error messages.
 ///
 /// # Errors
-/// As [`load`], with the line.
+/// Fails like [`load`] on invalid settings, and reports the line number.
 pub fn parse<T: DeserializeOwned>(path: &Path, text: &str) -> Result<T, ConfigError> {
     let invalid = |error: toml::de::Error| invalid_in_file(path, text, error.span(), error.message());
     let mut file = DeTable::parse(text).map_err(invalid)?;
@@ -109,11 +110,12 @@ fn invalid_in_file(path: &Path, text: &str, span: Option<Range<usize>>, message:
     ConfigError::Invalid { origin, message: explain(message) }
 }
 
-/// Puts one value in. The text is taken as a TOML value where the setting wants one (`true`, `3`, `["a"]`), else as a string.
+/// Overrides one setting. `text` is used as a string if the setting accepts that, and is otherwise parsed as a TOML
+/// value, such as `true`, `3` or `["a"]`.
 fn set<T: DeserializeOwned>(table: Table, key: &[String], text: &str, origin: &str) -> Result<Table, ConfigError> {
     let fail = |message: String| ConfigError::Invalid { origin: origin.into(), message };
     let put = |value: Value| -> Result<Table, ConfigError> {
-        let (last, sections) = key.split_last().expect("splitting text gives at least one part");
+        let (last, sections) = key.split_last().expect("splitting a string yields at least one part");
         let mut table = table.clone();
         let mut place = &mut table;
         for section in sections {
@@ -143,7 +145,7 @@ fn set<T: DeserializeOwned>(table: Table, key: &[String], text: &str, origin: &s
     }
 }
 
-/// Adds the nearest known name to serde's message about an unknown one.
+/// Rewrites serde's message about an unknown field to suggest the closest known name. Other messages are only trimmed.
 fn explain(message: &str) -> String {
     let message = message.trim();
     let Some((unknown, known)) = message.strip_prefix("unknown field `").and_then(|rest| rest.split_once('`')) else {
@@ -155,14 +157,14 @@ fn explain(message: &str) -> String {
     let known: Vec<&str> = all.iter().copied().filter(|name| !is_old(name)).collect();
     match known.iter().min_by_key(|name| distance(unknown, name)) {
         Some(nearest) if distance(unknown, nearest) <= nearest.len().max(unknown.len()) / 2 => {
-            format!("`{unknown}` is not a known setting; did you mean `{nearest}`?")
+            format!("unknown setting `{unknown}`; did you mean `{nearest}`?")
         }
-        Some(_) => format!("`{unknown}` is not a known setting; known here: {}", known.join(", ")),
-        None => format!("`{unknown}` is not a known setting; there are none here"),
+        Some(_) => format!("unknown setting `{unknown}`; expected one of: {}", known.join(", ")),
+        None => format!("unknown setting `{unknown}`; this section has no settings"),
     }
 }
 
-/// Levenshtein's distance.
+/// Returns the Levenshtein distance between two strings.
 fn distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
@@ -236,16 +238,16 @@ mod tests {
     #[test]
     fn what_is_wrong_is_named_with_its_place() {
         for (file, env, flag, expected) in [
-            ("[om]\nbnd = 'x'", None, None, "`/ozone.toml` line 2: `bnd` is not a known setting; did you mean `bind`?"),
-            ("[om]\nzzzzzzzz = 'x'", None, None, "known here: bind, cache, timeout, peers, enabled"),
-            ("\n\n[om]\ncache = 'much'", None, None, "line 4: `much` is no size: a whole number of bytes"),
-            ("[om]\ncache = -1", None, None, "`-1` is no size"),
+            ("[om]\nbnd = 'x'", None, None, "`/ozone.toml` line 2: unknown setting `bnd`; did you mean `bind`?"),
+            ("[om]\nzzzzzzzz = 'x'", None, None, "expected one of: bind, cache, timeout, peers, enabled"),
+            ("\n\n[om]\ncache = 'much'", None, None, "line 4: invalid size `much`: expected a whole number of bytes"),
+            ("[om]\ncache = -1", None, None, "invalid size `-1`"),
             ("[om", None, None, "`/ozone.toml` line 1"),
             (
                 "",
                 Some(("OZONE__OM__TIMOUT", "1s")),
                 None,
-                "variable OZONE__OM__TIMOUT: `timout` is not a known setting; did you mean `timeout`?",
+                "variable OZONE__OM__TIMOUT: unknown setting `timout`; did you mean `timeout`?",
             ),
             (
                 "",
@@ -255,13 +257,13 @@ mod tests {
             ),
             ("", Some(("OZONE__NAME__X", "1")), None, "expected a string"),
             ("name = 'x'", Some(("OZONE__NAME__X", "1")), None, "`name` is a value, not a section"),
-            ("", None, Some(("om.cache", "1MB")), "flag for `om.cache`: `1MB` is no size"),
+            ("", None, Some(("om.cache", "1MB")), "flag for `om.cache`: invalid size `1MB`"),
         ] {
             let error = check(file, env.as_slice(), flag.as_slice()).unwrap_err();
             assert!(error.contains(expected), "{file:?} {env:?} {flag:?}: {error}");
         }
         let absent = load::<Whole>(&Sources { file: Some("/nowhere/ozone.toml".into()), ..Sources::default() });
-        assert!(absent.unwrap_err().to_string().contains("cannot read the settings in `/nowhere/ozone.toml`"));
+        assert!(absent.unwrap_err().to_string().contains("failed to read the settings file `/nowhere/ozone.toml`"));
     }
 
     #[test]

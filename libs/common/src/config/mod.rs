@@ -1,8 +1,8 @@
-//! Settings: typed units, and one way to read them.
+//! Loads settings, and defines their unit types.
 //!
-//! Settings are plain data whose `Default` is a working development node. They are read in one order: defaults, then the
-//! file, then the environment (`OZONE__SECTION__KEY`), then flags. A name that is not known is refused with the nearest
-//! one that is, so that a slip of the pen never silently leaves a default in force.
+//! Settings are plain data whose `Default` configures a working development node. Each source overrides the previous
+//! one: defaults, the file, environment variables (`OZONE__SECTION__KEY`), then flags. An unknown name is an error that
+//! suggests the closest known name, so that a typo never silently leaves a default in effect.
 
 mod alias;
 mod load;
@@ -16,12 +16,13 @@ pub use units::{ByteSize, TimeSpan};
 
 use serde::{Deserialize, Serialize};
 
-/// The section `security`, which every role reads.
+/// The `security` section, which every role reads.
 ///
-/// Without it only loopback may be bound, and a command line's asserted user is trusted.
+/// Unless security is enabled, roles may bind only loopback addresses, and they trust the user name that a command-line
+/// client asserts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct SecurityConfig {
-    /// Whether connections are authenticated in full, so that addresses beyond loopback may be bound.
+    /// Whether all connections must authenticate. Required to bind addresses other than loopback.
     pub enabled: bool,
 }

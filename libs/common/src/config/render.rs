@@ -1,7 +1,7 @@
-//! The commented default file: every setting, what it means and its default, from the doc comments of the settings' types.
+//! Generates the default settings file, which lists every setting with its description and default value.
 //!
-//! The text of the source files is the one place where settings are described; what is printed cannot fall behind it, since
-//! a setting without a comment is an error here, and a test renders all of them.
+//! The descriptions are the doc comments of the settings structs, so they exist in only one place. The output cannot
+//! become incomplete: rendering fails if a setting has no doc comment, and a test renders all settings.
 
 use std::fmt::Write;
 
@@ -10,31 +10,33 @@ use toml::{Table, Value};
 
 use crate::Error;
 
-/// Where a section's type is defined.
+/// Identifies the struct that defines a section.
 #[derive(Clone, Copy, Debug)]
 pub struct Definition<'a> {
     /// The section, such as `om` or `client.tuning`; empty for the whole file.
     pub section: &'a str,
-    /// Name of the struct.
+    /// The name of the struct.
     pub name: &'a str,
-    /// Text of the source file that defines it.
+    /// The contents of the source file that defines the struct.
     pub source: &'a str,
 }
 
-/// A field of a struct and what its doc comment says, line by line.
+/// A struct field and the lines of its doc comment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Field<'a> {
     name: &'a str,
     about: Vec<&'a str>,
 }
 
-/// Writes a settings file in which every setting is commented out and has its default. `definitions` names the type of the
-/// whole file and of every section but those in `hidden`.
+/// Renders a settings file in which every setting is commented out and shows its default value.
+///
+/// `definitions` must cover the top-level struct and every section that is not in `hidden`.
 ///
 /// # Errors
-/// `Internal`: a section has no definition, a definition is not in its source, or a setting has no comment.
+/// `Internal` if a section has no definition, a struct is not found in its source, or a setting has no doc comment.
 pub fn render(defaults: &impl Serialize, definitions: &[Definition<'_>], hidden: &[&str]) -> Result<String, Error> {
-    let defaults = Table::try_from(defaults).map_err(|error| Error::internal(format!("settings: {error}")))?;
+    let defaults = Table::try_from(defaults)
+        .map_err(|error| Error::internal(format!("failed to serialize the default settings: {error}")))?;
     let mut text = String::new();
     for field in fields(definitions, "", &defaults)? {
         if hidden.contains(&field.name) {
@@ -61,7 +63,7 @@ fn section(
     comment(text, about);
     line(text, format_args!("[{path}]"));
     let fields = fields(definitions, path, values)?;
-    // A map without entries is a setting, not a section.
+    // An empty map is rendered as a setting, not as a section.
     let is_section = |value: Option<&Value>| value.and_then(Value::as_table).is_some_and(|inner| !inner.is_empty());
     let (sections, settings): (Vec<_>, Vec<_>) = fields.iter().partition(|field| is_section(values.get(field.name)));
     for field in settings {
@@ -93,7 +95,7 @@ fn line(text: &mut String, arguments: std::fmt::Arguments<'_>) {
     writeln!(text, "{arguments}").expect("writing to a String does not fail");
 }
 
-/// The documented fields of a section's type, all of `values` among them.
+/// Returns the fields of a section's struct, after checking that every key in `values` is a documented field.
 fn fields<'a>(definitions: &[Definition<'a>], section: &str, values: &Table) -> Result<Vec<Field<'a>>, Error> {
     let definition = definitions
         .iter()
@@ -110,7 +112,7 @@ fn fields<'a>(definitions: &[Definition<'a>], section: &str, values: &Table) -> 
     Ok(fields)
 }
 
-/// Public fields with their doc comments. Expects the form that rustfmt gives: a line each.
+/// Extracts a struct's public fields and their doc comments. Expects rustfmt's layout, with one field per line.
 fn parse<'a>(definition: &Definition<'a>) -> Option<Vec<Field<'a>>> {
     let head = format!("pub struct {} {{", definition.name);
     let mut lines = definition.source.lines().skip_while(|line| line.trim() != head);
@@ -191,7 +193,7 @@ mod tests {
              # The first role,\n# in two lines.\n[role]\n# Where it listens.\n#bind = \"b:1\"\n# Where it logs.\n#log is not set\n\n\
              # How it is tuned.\n[role.tuning]\n# Depth.\n#depth = 3\n"
         );
-        // As printed it is a valid file that changes nothing.
+        // The rendered text is a valid settings file that overrides nothing.
         let table: Table = text.parse().unwrap();
         assert_eq!(table, "[role.tuning]".parse().unwrap());
     }

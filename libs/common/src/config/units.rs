@@ -1,4 +1,4 @@
-//! Sizes and spans of time with their units, as people write them.
+//! Sizes and durations with human-readable units.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,41 +9,41 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::Error;
 
-/// A number of bytes: `"256MiB"`, or a plain number of bytes.
+/// A size in bytes, written as `"256MiB"` or as a plain number of bytes.
 ///
-/// Units are binary (KiB = 1,024 B). `KB` and `MB` are refused, since some mean 1,000 by them and some 1,024.
+/// Units are binary (1 KiB = 1,024 B). `KB` and `MB` are rejected, because they can mean powers of 1,000 or of 1,024.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ByteSize(pub u64);
 
 const SIZE_UNITS: [(&str, u64); 6] =
     [("PiB", 1 << 50), ("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
-const SIZE_HELP: &str = "a whole number of bytes, or one followed by B, KiB, MiB, GiB, TiB or PiB, such as `256MiB`";
+const SIZE_HELP: &str = "a whole number with an optional unit (B, KiB, MiB, GiB, TiB or PiB), such as `256MiB`";
 
 impl ByteSize {
-    /// So many KiB.
+    /// Returns a size of `n` KiB.
     pub const fn kib(n: u64) -> Self {
         Self(n << 10)
     }
-    /// So many MiB.
+    /// Returns a size of `n` MiB.
     pub const fn mib(n: u64) -> Self {
         Self(n << 20)
     }
-    /// So many GiB.
+    /// Returns a size of `n` GiB.
     pub const fn gib(n: u64) -> Self {
         Self(n << 30)
     }
-    /// The number of bytes.
+    /// Returns the number of bytes.
     pub const fn get(self) -> u64 {
         self.0
     }
-    /// The number of bytes as an index or a capacity.
+    /// Returns the number of bytes as a `usize`, saturating on overflow.
     pub fn as_usize(self) -> usize {
         usize::try_from(self.0).unwrap_or(usize::MAX)
     }
 }
 
 impl fmt::Display for ByteSize {
-    /// The largest unit that divides the number, so that printing loses nothing.
+    /// Formats the size in the largest unit that divides it exactly, so that no precision is lost.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write_in_units(f, self.0, &SIZE_UNITS, "B")
     }
@@ -54,40 +54,41 @@ impl FromStr for ByteSize {
     fn from_str(text: &str) -> Result<Self, Error> {
         parse_with_units(text, &SIZE_UNITS, 1)
             .map(Self)
-            .ok_or_else(|| Error::invalid(format!("`{text}` is no size: {SIZE_HELP}")))
+            .ok_or_else(|| Error::invalid(format!("invalid size `{text}`: expected {SIZE_HELP}")))
     }
 }
 
-/// A span of time: `"30s"`, `"1500ms"`, or a plain number of seconds. Whole microseconds.
+/// A duration with microsecond precision, written as `"30s"`, `"1500ms"` or a plain number of seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TimeSpan(u64);
 
 const TIME_UNITS: [(&str, u64); 6] =
     [("d", 86_400_000_000), ("h", 3_600_000_000), ("min", 60_000_000), ("s", 1_000_000), ("ms", 1000), ("us", 1)];
-const TIME_HELP: &str = "a whole number of seconds, or one followed by us, ms, s, min, h or d, such as `30s`";
+const TIME_HELP: &str =
+    "a whole number of seconds, or a whole number with a unit (us, ms, s, min, h or d), such as `30s`";
 
 impl TimeSpan {
-    /// So many milliseconds.
+    /// Returns a duration of `n` milliseconds.
     pub const fn millis(n: u64) -> Self {
         Self(n * 1000)
     }
-    /// So many seconds.
+    /// Returns a duration of `n` seconds.
     pub const fn secs(n: u64) -> Self {
         Self(n * 1_000_000)
     }
-    /// So many minutes.
+    /// Returns a duration of `n` minutes.
     pub const fn mins(n: u64) -> Self {
         Self(n * 60_000_000)
     }
-    /// So many hours.
+    /// Returns a duration of `n` hours.
     pub const fn hours(n: u64) -> Self {
         Self(n * 3_600_000_000)
     }
-    /// As std writes it.
+    /// Converts the value to a [`Duration`].
     pub const fn duration(self) -> Duration {
         Duration::from_micros(self.0)
     }
-    /// Milliseconds, rounded down.
+    /// Returns the duration in milliseconds, rounded down.
     pub const fn as_millis(self) -> u64 {
         self.0 / 1000
     }
@@ -100,7 +101,7 @@ impl From<TimeSpan> for Duration {
 }
 
 impl fmt::Display for TimeSpan {
-    /// The largest unit that divides the span, so that printing loses nothing.
+    /// Formats the duration in the largest unit that divides it exactly, so that no precision is lost.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write_in_units(f, self.0, &TIME_UNITS, "s")
     }
@@ -111,7 +112,7 @@ impl FromStr for TimeSpan {
     fn from_str(text: &str) -> Result<Self, Error> {
         parse_with_units(text, &TIME_UNITS, 1_000_000)
             .map(Self)
-            .ok_or_else(|| Error::invalid(format!("`{text}` is no span of time: {TIME_HELP}")))
+            .ok_or_else(|| Error::invalid(format!("invalid duration `{text}`: expected {TIME_HELP}")))
     }
 }
 
@@ -125,7 +126,7 @@ fn write_in_units(f: &mut fmt::Formatter<'_>, value: u64, units: &[(&str, u64)],
     }
 }
 
-/// `None` for anything but digits and a unit, and for what does not fit 64 bits.
+/// Parses digits followed by an optional unit. Returns `None` for any other text, or if the result overflows 64 bits.
 fn parse_with_units(text: &str, units: &[(&str, u64)], plain: u64) -> Option<u64> {
     let text = text.trim();
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
@@ -205,12 +206,12 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(200))]
         #[test]
-        fn what_is_printed_reads_back(n in any::<u64>(), shift in 0u32..60, text in "\\PC{0,12}") {
+        fn formatted_values_round_trip(n in any::<u64>(), shift in 0u32..60, text in "\\PC{0,12}") {
             let size = ByteSize(n >> shift << (shift / 2));
             prop_assert_eq!(size.to_string().parse::<ByteSize>().unwrap(), size);
             let span = TimeSpan(n >> shift);
             prop_assert_eq!(span.to_string().parse::<TimeSpan>().unwrap(), span);
-            // Anything else is an error, never a panic.
+            // Parsing arbitrary text may fail, but must not panic.
             let _ = (text.parse::<ByteSize>().is_ok(), text.parse::<TimeSpan>().is_ok());
         }
     }

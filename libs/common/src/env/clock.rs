@@ -1,21 +1,21 @@
-//! Time: UTC for what users see and for expiry, boot time for leases and timeouts.
+//! Clocks. UTC is used for user-visible timestamps and expiry, and time since boot for leases and timeouts.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// A clock.
+/// A source of wall-clock and monotonic time.
 pub trait Clock: Send + Sync + 'static {
-    /// UTC, milliseconds since 1970. May jump.
+    /// Returns the milliseconds since the Unix epoch. The value may jump in either direction.
     fn now_ms(&self) -> u64;
-    /// Time since boot, counting suspension (CLOCK_BOOTTIME). Never goes back.
+    /// Returns the monotonic time since boot, including time spent suspended (`CLOCK_BOOTTIME`).
     fn boot(&self) -> Duration;
 }
 
-/// The machine's clock.
+/// The operating system's clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 
 impl Clock for SystemClock {
-    #[expect(clippy::disallowed_methods, reason = "the one place that reads the machine's clock")]
+    #[expect(clippy::disallowed_methods, reason = "the only place that reads the system clock")]
     fn now_ms(&self) -> u64 {
         SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
     }

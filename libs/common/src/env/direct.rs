@@ -1,26 +1,28 @@
-//! Writing past the page cache, from memory that lies as it happens to.
+//! Direct I/O writes (`O_DIRECT`) from buffers of any alignment.
 //!
-//! What is written once and read much later, or on another node, costs a copy and a page of memory for each of its pages when it goes through
-//! the page cache, and drives out what is read often. The kernel takes such writes only from memory, to places and in lengths that are
-//! multiples of the disk's blocks: whole pages of the caller's are given to it as they are, the rest is copied together.
+//! Data that is written once and read much later, or on another node, should bypass the page cache: caching it costs a
+//! copy and memory, and evicts frequently read pages. The kernel requires the memory address, file offset and length of
+//! a direct write to be multiples of the disk's block size. This module passes the caller's aligned pages through
+//! unchanged, and copies the rest into an aligned scratch buffer.
 
 use std::fs::File;
 use std::io::{self, IoSlice};
 use std::ops::Range;
 
-/// Places and lengths of direct writes are multiples of this.
+/// The alignment of file offsets and lengths in direct I/O, in bytes.
 pub const DIRECT_ALIGN: usize = 4096;
-/// Bytes copied together for one call.
+/// Maximum number of bytes that are copied into the scratch buffer for one write call.
 const SCRATCH_BYTES: usize = 1 << 20;
 
-/// A part of one call.
+/// One slice of a vectored write.
 enum Part<'a> {
-    /// Whole pages of the caller's.
+    /// Whole, aligned pages in the caller's memory.
     Given(&'a [u8]),
+    /// A range of the scratch buffer.
     Copied(Range<usize>),
 }
 
-/// A vector whose bytes from `start` on lie at a page.
+/// A buffer whose contents, from `start` on, are page-aligned.
 struct Scratch {
     bytes: Vec<u8>,
     start: usize,
@@ -38,9 +40,9 @@ impl Scratch {
         self.bytes.len() - self.start
     }
 
-    /// Takes bytes; they fit into what it was made for, so that it never moves.
+    /// Appends bytes. They must fit in the initial capacity, because a reallocation would break the alignment.
     fn push(&mut self, bytes: &[u8]) {
-        assert!(self.bytes.len() + bytes.len() <= self.bytes.capacity(), "a scratch buffer keeps its place");
+        assert!(self.bytes.len() + bytes.len() <= self.bytes.capacity(), "the scratch buffer must not reallocate");
         self.bytes.extend_from_slice(bytes);
     }
 
@@ -49,10 +51,10 @@ impl Scratch {
     }
 }
 
-/// Writes all of the slices one after another to a file that was opened with `O_DIRECT`.
+/// Writes all slices consecutively to a file that was opened with `O_DIRECT`.
 ///
 /// # Errors
-/// `InvalidInput` where `offset` or the length of all slices together is no multiple of [`DIRECT_ALIGN`]; those of the file.
+/// `InvalidInput` if `offset` or the total length is not a multiple of [`DIRECT_ALIGN`], or any error from the write.
 pub(super) fn write(file: &File, slices: &[IoSlice<'_>], mut offset: u64) -> io::Result<()> {
     check(slices, offset)?;
     let mut scratch = Scratch::new(length(slices).min(SCRATCH_BYTES));
@@ -71,7 +73,7 @@ pub(super) fn write(file: &File, slices: &[IoSlice<'_>], mut offset: u64) -> io:
                 rest = after;
                 continue;
             }
-            // Up to the next page of the file; what follows may be given as it is.
+            // Copy only up to the file's next page boundary, because the following bytes may not need a copy.
             let take = (DIRECT_ALIGN - scratch.len() % DIRECT_ALIGN).min(rest.len());
             let (copied, after) = rest.split_at(take);
             let from = scratch.len();
@@ -86,16 +88,16 @@ pub(super) fn write(file: &File, slices: &[IoSlice<'_>], mut offset: u64) -> io:
     flush(file, &mut scratch, &mut parts, offset).map(|_| ())
 }
 
-/// Refuses what the kernel would.
+/// Rejects a direct write that the kernel would reject as misaligned.
 pub(super) fn check(slices: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
     check_range("write", length(slices), offset)
 }
 
-/// Refuses what the kernel would.
+/// Rejects a direct read that the kernel would reject as misaligned.
 #[cfg(feature = "test-util")]
 pub(super) fn check_read(buffer: &[u8], offset: u64) -> io::Result<()> {
     if buffer.as_ptr().align_offset(DIRECT_ALIGN) != 0 {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "a direct read into memory that begins at no page"));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "the buffer of a direct read is not page-aligned"));
     }
     check_range("read", buffer.len(), offset)
 }
@@ -104,7 +106,7 @@ fn check_range(what: &str, length: usize, offset: u64) -> io::Result<()> {
     if length.is_multiple_of(DIRECT_ALIGN) && offset.is_multiple_of(DIRECT_ALIGN as u64) {
         return Ok(());
     }
-    let text = format!("a direct {what} of {length} bytes at {offset}: both must be multiples of {DIRECT_ALIGN}");
+    let text = format!("direct {what} of {length} bytes at offset {offset} is not aligned to {DIRECT_ALIGN} bytes");
     Err(io::Error::new(io::ErrorKind::InvalidInput, text))
 }
 
@@ -112,7 +114,7 @@ fn length(slices: &[IoSlice<'_>]) -> usize {
     slices.iter().map(|slice| slice.len()).sum()
 }
 
-/// Writes what was gathered, all whole pages; says how much it was.
+/// Writes the collected parts, which consist of whole pages, and returns the number of bytes written.
 fn flush(file: &File, scratch: &mut Scratch, parts: &mut Vec<Part<'_>>, offset: u64) -> io::Result<u64> {
     let mut slices: Vec<IoSlice<'_>> = parts
         .iter()
@@ -137,7 +139,8 @@ mod tests {
     use super::*;
     use crate::env::{Disk, RealDisk};
 
-    /// Beside the test program: a temporary folder may be in memory, where nothing is written past the page cache.
+    /// Creates a directory next to the test binary, because the system's temporary directory may be in memory and lack
+    /// direct I/O.
     fn folder() -> tempfile::TempDir {
         let program = std::env::current_exe().unwrap();
         tempfile::tempdir_in(program.parent().unwrap()).unwrap()
@@ -145,9 +148,9 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
-        /// However memory lies and is cut into slices, the file holds the bytes in order.
+        /// The file contains the bytes in order, regardless of the alignment and lengths of the slices.
         #[test]
-        fn any_slices_are_written(
+        fn writes_slices_of_any_alignment(
             cuts in prop::collection::vec((0..3 * DIRECT_ALIGN, prop::sample::select(vec![0, 1, 512, DIRECT_ALIGN - 1])), 1..12),
             large in any::<bool>(),
             page in 0..3_u64,
@@ -156,7 +159,7 @@ mod tests {
             let path = folder.path().join("f");
             let disk = RealDisk;
             disk.open(&path, true).unwrap();
-            // Pieces of memory, and where in them a slice begins.
+            // Builds a buffer whose slice starts `shift` bytes after a page boundary.
             let piece = |(length, shift): (usize, usize)| {
                 let mut piece = Scratch::new(length + shift);
                 piece.push(&vec![0; shift]);

@@ -1,4 +1,4 @@
-//! Files as the consensus log and the datanode's segments need them.
+//! The file system interface that the consensus log and the datanode's segments use.
 
 use std::fs;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -10,49 +10,55 @@ use rustix::fs::FallocateFlags;
 
 use super::direct;
 
-/// Space of the file system that holds a path, bytes.
+/// The size and free space of a file system.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Space {
-    /// Size of the file system.
+    /// The total size, in bytes.
     pub capacity: u64,
-    /// What an unprivileged writer may still use.
+    /// The free space available to an unprivileged process, in bytes.
     pub available: u64,
 }
 
-/// A disk. Paths are made by us from numbers, never from users' names.
+/// A file system. O3 builds paths from numeric IDs, never from names that users supply.
 pub trait Disk: Send + Sync + 'static {
-    /// Makes a folder and those above it. Their names are durable after it.
+    /// Durably creates a directory and its missing ancestors.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
-    /// Names in a folder, sorted.
+    /// Returns the sorted names of a directory's entries.
     fn list(&self, path: &Path) -> io::Result<Vec<String>>;
-    /// Opens a file for reading and writing; makes it where `create` says so and it is absent.
+    /// Opens a file for reading and writing. If `create` is set, a missing file is created.
     fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn DiskFile>>;
-    /// Opens a file that is there to write and read whole pages past the page cache: places and lengths are multiples of
-    /// [`super::DIRECT_ALIGN`], and what is read into begins at one ([`crate::buffers`]). What is written so must not be written otherwise
-    /// too. Goes through the cache where the file system knows no other way.
+    /// Opens an existing file for direct I/O, which bypasses the page cache.
+    ///
+    /// Offsets and lengths must be multiples of [`super::DIRECT_ALIGN`], and read buffers must be aligned to it (see
+    /// [`crate::buffers`]). A range that is written with direct I/O must not also be written through the cache. Falls
+    /// back to buffered I/O if the file system does not support direct I/O.
     fn open_direct(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
-    /// Whether there is something at the path.
+    /// Returns whether a file or directory exists at `path`.
     fn exists(&self, path: &Path) -> bool;
-    /// Renames a file or folder, replacing a file. Durable after [`Disk::sync_dir`] of the folder.
+    /// Renames a file or directory, replacing an existing file. Durable after [`Disk::sync_dir`] on the parent.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Gives a file that is never changed again a second name; a copy where the file system has no links. Durable after [`Disk::sync_dir`] of the
-    /// folder of `to`.
+    /// Creates a hard link to an immutable file, or a copy if the file system does not support links. Durable after
+    /// [`Disk::sync_dir`] on the parent of `to`.
     fn link(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Removes a file. Durable after [`Disk::sync_dir`] of the folder.
+    /// Removes a file. Durable after [`Disk::sync_dir`] on the parent.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
-    /// Removes a folder and all in it.
+    /// Removes a directory and its contents.
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
-    /// Makes names of a folder durable.
+    /// Makes changes to a directory's entries durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
-    /// Space of the file system that holds `path`.
+    /// Returns the size and free space of the file system that contains `path`.
     fn space(&self, path: &Path) -> io::Result<Space>;
-    /// Whether `path` is on a spinning disk; `None` where the system does not say.
+    /// Returns whether `path` is on a spinning disk, or `None` if the operating system does not report it.
     fn is_rotational(&self, path: &Path) -> Option<bool>;
-    /// Keeps others out of a folder of ours, of this process and of others, until the guard is dropped or the process ends. `WouldBlock` where
-    /// somebody has it.
+    /// Locks a directory exclusively until the guard is dropped or the process exits.
+    ///
+    /// # Errors
+    /// `WouldBlock` if this process or another one already holds the lock.
     fn lock(&self, folder: &Path) -> io::Result<FolderLock>;
 
-    /// Writes a small file whole: beside, synced, renamed into place, folder synced. A crash leaves the old or the new one.
+    /// Atomically replaces a small file, so that a crash leaves either the old or the new contents.
+    ///
+    /// Writes and syncs a temporary file, renames it to `path`, and syncs the directory.
     fn write_atomic(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let beside = path.with_extension("tmp");
         if self.exists(&beside) {
@@ -64,7 +70,7 @@ pub trait Disk: Send + Sync + 'static {
         self.rename(&beside, path)?;
         self.sync_dir(path.parent().unwrap_or(Path::new("/")))
     }
-    /// Reads a small file whole. Needs only read permission, so it works on read-only files and mounts.
+    /// Reads all of a small file. Needs only read permission, so it works on read-only files and mounts.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         let file = self.open(path, false)?;
         let mut bytes = vec![0; file.len()? as usize];
@@ -73,10 +79,10 @@ pub trait Disk: Send + Sync + 'static {
     }
 }
 
-/// Holds a folder; see [`Disk::lock`].
+/// The guard of a directory lock; see [`Disk::lock`].
 pub type FolderLock = Box<dyn std::any::Any + Send + Sync>;
 
-/// Name of the file that [`RealDisk`] locks in a folder.
+/// Name of the file that [`RealDisk`] locks to lock a directory.
 const LOCK_FILE: &str = "LOCK";
 /// Modes of the files and directories that [`RealDisk`] creates. They contain users' data and S3 secrets.
 const FILE_MODE: u32 = 0o600;
@@ -84,30 +90,31 @@ const DIRECTORY_MODE: u32 = 0o700;
 
 /// An open file.
 ///
-/// A failed [`DiskFile::sync_data`] is final for the file: what was written since the last success may be gone although
-/// reads still show it, so the caller must stop writing there.
+/// After [`DiskFile::sync_data`] fails, the caller must stop writing to the file. Data written since the last
+/// successful sync may be lost, even though reads still return it.
 pub trait DiskFile: Send + Sync + 'static {
-    /// Reads up to `buffer.len()` bytes; 0 at the end of the file.
+    /// Reads up to `buffer.len()` bytes and returns their number, which is 0 at the end of the file.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
-    /// As [`DiskFile::read_at`] where the bytes are in memory; `None` where it would have to wait for the disk.
+    /// Reads like [`DiskFile::read_at`] from the page cache. Returns `None` if the read would have to wait for the
+    /// disk.
     fn read_at_cached(&self, buffer: &mut [u8], offset: u64) -> io::Result<Option<usize>>;
-    /// Writes all of the slices one after another. The slices are advanced as they are written.
+    /// Writes all slices consecutively, advancing them as they are written.
     fn write_all_at(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()>;
-    /// Makes data and length durable (fdatasync).
+    /// Makes the file's data and length durable (`fdatasync`).
     fn sync_data(&self) -> io::Result<()>;
-    /// Cuts or extends the file.
+    /// Truncates or extends the file.
     fn set_len(&self, length: u64) -> io::Result<()>;
-    /// Takes space on the disk for the first `length` bytes; those not written read as zeros.
+    /// Allocates disk space for the first `length` bytes. Unwritten bytes read as zeros.
     fn allocate(&self, length: u64) -> io::Result<()>;
-    /// Length in bytes.
+    /// Returns the file's length in bytes.
     fn len(&self) -> io::Result<u64>;
-    /// Whether the file has no bytes.
+    /// Returns whether the file is empty.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
-    /// Gives the space of a range back; it reads as zeros from then on.
+    /// Deallocates a range, which then reads as zeros.
     fn punch_hole(&self, offset: u64, length: u64) -> io::Result<()>;
-    /// Bytes of disk that the file takes.
+    /// Returns the disk space that the file occupies, in bytes.
     fn allocated(&self) -> io::Result<u64>;
 
     /// Fills `buffer` or fails with `UnexpectedEof`.
@@ -124,7 +131,7 @@ pub trait DiskFile: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Fills the buffers one after the other, with one call where the system has it; else as [`DiskFile::read_exact_at`].
+    /// Fills the buffers in order, with a vectored read if available. Fails like [`DiskFile::read_exact_at`].
     fn read_vectored_at(&self, buffers: &mut [IoSliceMut<'_>], mut offset: u64) -> io::Result<()> {
         for buffer in buffers {
             self.read_exact_at(buffer, offset)?;
@@ -134,13 +141,15 @@ pub trait DiskFile: Send + Sync + 'static {
     }
 }
 
-/// The machine's file system.
+/// The operating system's file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
 impl RealDisk {
-    /// Copies what is in a folder to another one, made where it is absent. Files that grow meanwhile are copied as they are found: with a
-    /// role of ours running there, the copy is what killing it now would leave, and tests of recovery start from that.
+    /// Recursively copies a directory, creating the destination if necessary.
+    ///
+    /// Files that are being written are copied in their current state. A copy of a running role's directory therefore
+    /// resembles the state after a kill, which recovery tests use as their starting point.
     pub fn copy_folder(self, from: &Path, to: &Path) -> io::Result<()> {
         self.create_dir_all(to)?;
         for entry in fs::read_dir(from)? {
@@ -156,7 +165,7 @@ impl RealDisk {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the one place that opens files that hold users' data")]
+#[expect(clippy::disallowed_methods, reason = "the only place that opens files that contain user data")]
 impl Disk for RealDisk {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         let stood = path.is_dir();
@@ -170,9 +179,11 @@ impl Disk for RealDisk {
             self.sync_dir(&holder)?;
         }
         match self.sync_dir(&above(path)) {
-            // A folder that somebody else made for us, in one that we may not read: its name is theirs to keep.
+            // The directory was created for this process in a parent that it cannot read. Its creator is responsible
+            // for making the entry durable.
             Err(error) if stood && error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
-            // One that stood may be ours, made by a process that was killed before it came to this.
+            // An existing directory needs the sync too: an earlier run may have created it and been killed before
+            // syncing.
             synced => synced,
         }
     }
@@ -200,7 +211,7 @@ impl Disk for RealDisk {
         let flags = rustix::fs::OFlags::DIRECT.bits() as i32;
         match options.clone().custom_flags(flags).open(path) {
             Ok(file) => Ok(Arc::new(RealFile { file, direct: true })),
-            // As tmpfs did until lately.
+            // The file system does not support `O_DIRECT`, as with tmpfs on older kernels.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                 Ok(Arc::new(RealFile { file: options.open(path)?, direct: false }))
             }
@@ -238,7 +249,7 @@ impl Disk for RealDisk {
     fn is_rotational(&self, path: &Path) -> Option<bool> {
         let device = rustix::fs::stat(path).ok()?.st_dev;
         let device = format!("/sys/dev/block/{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
-        // A partition has it from its disk.
+        // A partition has no `queue` directory, so fall back to its parent device.
         let read = |queue: &str| fs::read_to_string(Path::new(&device).join(queue).join("rotational")).ok();
         read("queue").or_else(|| read("../queue")).map(|text| text.trim() != "0")
     }
@@ -251,25 +262,26 @@ impl Disk for RealDisk {
     }
 }
 
-/// A locked file.
+/// A file on which this process holds an exclusive `flock`.
 struct Locked(fs::File);
 
 impl Drop for Locked {
-    /// To close it is not enough: a child that is being started shares all open files, and the locks on them, until it executes its program.
+    /// Unlocks explicitly. Closing the file is not enough, because a forked child shares all open files and their locks
+    /// until it calls `exec`.
     fn drop(&mut self) {
         if let Err(error) = rustix::fs::flock(&self.0, rustix::fs::FlockOperation::Unlock) {
-            tracing::debug!(%error, "a folder's lock ends with its file");
+            tracing::debug!(%error, "failed to unlock a directory; the lock is released when its file is closed");
         }
     }
 }
 
 struct RealFile {
     file: fs::File,
-    /// Opened with `O_DIRECT`.
+    /// Whether the file was opened with `O_DIRECT`.
     direct: bool,
 }
 
-/// Writes all of the slices one after another, with one call where the kernel takes them.
+/// Writes all slices consecutively, with as few `pwritev` calls as possible.
 pub(super) fn write_vectored(file: &fs::File, mut slices: &mut [IoSlice<'_>], mut offset: u64) -> io::Result<()> {
     // LIMIT: IOV_MAX is 1,024 on Linux.
     const SLICES_MAX: usize = 1024;
@@ -328,7 +340,7 @@ impl DiskFile for RealFile {
     }
     fn allocate(&self, length: u64) -> io::Result<()> {
         match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, length) {
-            // The file system knows only what was written.
+            // The file system does not support `fallocate`, so allocate the space by writing zeros.
             Err(rustix::io::Errno::OPNOTSUPP) => {
                 let (zeros, mut at) = (vec![0; 1 << 20], self.len()?);
                 while at < length {

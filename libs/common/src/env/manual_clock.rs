@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::Clock;
 
-/// A clock that stands still until told.
+/// A clock that changes only when it is advanced or set.
 #[derive(Debug, Default)]
 pub struct ManualClock {
     utc_ms: AtomicU64,
@@ -13,16 +13,16 @@ pub struct ManualClock {
 }
 
 impl ManualClock {
-    /// Starts at `utc_ms`.
+    /// Creates a clock that starts at `utc_ms`.
     pub fn at(utc_ms: u64) -> Self {
         Self { utc_ms: AtomicU64::new(utc_ms), boot_ms: AtomicU64::new(0) }
     }
-    /// Lets `ms` milliseconds pass.
+    /// Advances both UTC and the time since boot by `ms` milliseconds.
     pub fn advance(&self, ms: u64) {
         self.utc_ms.fetch_add(ms, Ordering::SeqCst);
         self.boot_ms.fetch_add(ms, Ordering::SeqCst);
     }
-    /// Sets UTC alone, as a time server may.
+    /// Sets UTC without changing the time since boot, as a step by a time server does.
     pub fn jump_to(&self, utc_ms: u64) {
         self.utc_ms.store(utc_ms, Ordering::SeqCst);
     }

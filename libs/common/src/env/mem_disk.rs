@@ -1,8 +1,8 @@
-//! A disk in memory that can lose power.
+//! An in-memory disk that can simulate power loss.
 //!
-//! Writes and names are volatile until synced. [`MemDisk::crash`] keeps, of what was not synced, what the random source
-//! chooses: any subset of the unsynced writes of a file, the chosen ones possibly torn, and any subset of unsynced name changes,
-//! as ext4 and XFS may. Faults can be put on reads, writes and syncs.
+//! Writes and directory entries are volatile until they are synced. Like ext4 and XFS, [`MemDisk::crash`] keeps a
+//! random subset of each file's unsynced writes, possibly torn, and a random subset of the unsynced directory changes.
+//! [`Faults`] injects errors into reads, writes and syncs.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -16,15 +16,15 @@ use super::{Disk, DiskFile, FolderLock, Rng, Space, direct};
 
 #[derive(Default)]
 struct FileState {
-    /// As readers see it.
+    /// The contents that reads return.
     current: Vec<u8>,
-    /// As it was at the last sync.
+    /// The contents as of the last sync.
     durable: Vec<u8>,
     /// Changes since the last sync, in order.
     pending: Vec<Change>,
-    /// Taken ahead of writes: given back with the file, or what of it is cut off.
+    /// Number of preallocated bytes. They are freed when the file is removed or truncated.
     allocated: u64,
-    /// A sector that cannot be read, by its number.
+    /// The index of an unreadable sector.
     lost_sector: Option<usize>,
 }
 
@@ -35,7 +35,7 @@ enum Change {
 }
 
 impl Change {
-    /// Carries it out on `file`; `keep` limits a write to its first bytes (a torn one).
+    /// Applies the change to `file`. To simulate a torn write, only the first `keep` bytes of a write are applied.
     fn apply(&self, file: &mut Vec<u8>, keep: usize) {
         match self {
             Self::Write { offset, bytes } => {
@@ -57,7 +57,9 @@ impl Change {
 }
 
 impl Change {
-    /// The same with what `before` holds of its first and last sector: a sector reaches the disk with all that was written to it before, or not at all.
+    /// Extends a write to sector boundaries with the file contents in `before`. Returns `None` for other changes.
+    ///
+    /// A sector reaches the disk either with all earlier writes to it, or not at all.
     fn of_whole_sectors(&self, before: &[u8]) -> Option<Self> {
         let Self::Write { offset, bytes } = self else { return None };
         let (start, end) = (offset - offset % SECTOR, offset + bytes.len());
@@ -68,7 +70,8 @@ impl Change {
         Some(Self::Write { offset: start, bytes: sectors })
     }
 
-    /// Carries out what reached the disk of a write whose sectors are written in any order; other changes whole.
+    /// Applies a random subset of a write's sectors, because a disk may persist sectors in any order. Other changes are
+    /// applied completely.
     fn apply_sectors(&self, file: &mut Vec<u8>, rng: &dyn Rng) {
         let Self::Write { offset, bytes } = self else { return self.apply(file, usize::MAX) };
         let mut at = 0;
@@ -82,11 +85,12 @@ impl Change {
     }
 }
 
-/// What a disk writes whole or not at all, bytes.
+/// The unit that a disk writes atomically, in bytes.
 const SECTOR: usize = 512;
 
 type FileRef = Arc<Mutex<FileState>>;
 
+/// The files and directories of a disk, by path.
 #[derive(Default)]
 struct Names {
     current: BTreeMap<PathBuf, FileRef>,
@@ -94,7 +98,7 @@ struct Names {
     /// Every path at which `current` and `durable` may differ, so that a directory sync need not visit all files.
     unsynced: std::collections::BTreeSet<PathBuf>,
     folders: std::collections::BTreeSet<PathBuf>,
-    /// Folders that are file systems of their own, with the bytes that they have.
+    /// Directories that are separate file systems, with their capacities in bytes.
     mounts: BTreeMap<PathBuf, u64>,
 }
 
@@ -104,7 +108,7 @@ impl Names {
     }
 }
 
-/// Faults that a disk shows; each counter says how many more operations succeed before all of the kind fail.
+/// The faults injected into a disk. Each counter is the number of operations of one kind that succeed before the fault.
 #[derive(Debug)]
 pub struct Faults {
     writes_left: AtomicU64,
@@ -129,35 +133,36 @@ impl Default for Faults {
 }
 
 impl Faults {
-    /// After `n` more writes, writes fail with EIO.
+    /// Makes writes fail with `EIO` after `n` more writes.
     pub fn fail_writes_after(&self, n: u64) {
         self.writes_left.store(n, Ordering::SeqCst);
     }
-    /// After `n` more syncs, syncs fail with EIO.
+    /// Makes syncs fail with `EIO` after `n` more syncs.
     pub fn fail_syncs_after(&self, n: u64) {
         self.syncs_left.store(n, Ordering::SeqCst);
     }
-    /// After `n` more reads, reads fail with EIO.
+    /// Makes reads fail with `EIO` after `n` more reads.
     pub fn fail_reads_after(&self, n: u64) {
         self.reads_left.store(n, Ordering::SeqCst);
     }
-    /// After `n` more changes of whatever kind, of bytes, names or their durability, nothing changes any more: what follows is as if it had not been tried.
+    /// Freezes the disk after `n` more changes to data, directory entries or durability. Later changes fail and have no
+    /// effect.
     pub fn stop_after(&self, n: u64) {
         self.effects_left.store(n, Ordering::SeqCst);
     }
-    /// Whether [`Faults::stop_after`] came to that.
+    /// Returns whether the limit set by [`Faults::stop_after`] has been reached.
     pub fn has_stopped(&self) -> bool {
         self.effects_left.load(Ordering::SeqCst) == 0
     }
-    /// So many bytes may still be written; then ENOSPC.
+    /// Sets the free space. Writes beyond it fail with `ENOSPC`.
     pub fn set_available(&self, bytes: u64) {
         self.available.store(bytes, Ordering::SeqCst);
     }
-    /// After `n` more writes others take all space that is free then, once.
+    /// Sets the free space to 0 once, after `n` more writes, as if another program had filled the disk.
     pub fn fill_after(&self, n: u64) {
         self.fits_left.store(n, Ordering::SeqCst);
     }
-    /// Takes all faults away.
+    /// Removes all faults.
     pub fn clear(&self) {
         for counter in [&self.writes_left, &self.syncs_left, &self.reads_left, &self.effects_left, &self.fits_left] {
             counter.store(u64::MAX, Ordering::SeqCst);
@@ -173,11 +178,12 @@ impl Faults {
         let full = |_| io::Error::from_raw_os_error(rustix::io::Errno::NOSPC.raw_os_error());
         room.map(|_| ()).map_err(full)
     }
-    /// A write, or a sync.
+    /// Counts a write or a sync against both `counter` and the limit on all changes.
     fn change(&self, counter: &AtomicU64) -> io::Result<()> {
         Self::take(&self.effects_left)?;
         Self::take(counter)
     }
+    /// Decrements `counter`, or fails with `EIO` if it is 0. `u64::MAX` means unlimited.
     fn take(counter: &AtomicU64) -> io::Result<()> {
         let left = counter.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| match n {
             u64::MAX | 0 => None,
@@ -187,21 +193,23 @@ impl Faults {
     }
 }
 
-/// A disk in memory. Clones are the same disk.
+/// An in-memory disk. Clones share the same state.
 #[derive(Clone, Default)]
 pub struct MemDisk {
     names: Arc<Mutex<Names>>,
-    /// Faults to show.
+    /// The injected faults.
     pub faults: Arc<Faults>,
 }
 
 impl MemDisk {
-    /// An empty disk.
+    /// Creates an empty disk.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Power fails: of what was not synced only what `rng` chooses survives. Open files of before stay usable but are no longer on the disk.
+    /// Simulates power loss: `rng` chooses which unsynced changes survive.
+    ///
+    /// Files that were opened earlier remain usable, but are detached from the disk.
     pub fn crash(&self, rng: &dyn Rng) {
         let mut names = self.names.lock();
         let mut after = names.durable.clone();
@@ -246,7 +254,7 @@ impl MemDisk {
         names.current = after;
     }
 
-    /// Flips the bits of `mask` in one byte of a file, on disk and as read.
+    /// Flips the bits of `mask` in one byte of a file, in both its current and its durable contents.
     pub fn corrupt(&self, path: &Path, offset: u64, mask: u8) {
         let names = self.names.lock();
         if let Some(file) = names.current.get(path) {
@@ -261,19 +269,19 @@ impl MemDisk {
         }
     }
 
-    /// The sector with this byte of a file cannot be read any more.
+    /// Makes the sector that contains `offset` unreadable.
     pub fn lose_sector(&self, path: &Path, offset: u64) {
         if let Some(file) = self.names.lock().current.get(path) {
             file.lock().lost_sector = Some(offset as usize / SECTOR);
         }
     }
 
-    /// Makes a folder a file system of its own, of so many bytes, as far as [`Disk::space`] tells.
+    /// Makes [`Disk::space`] report `directory` as a separate file system of `capacity` bytes.
     pub fn mount(&self, folder: &Path, capacity: u64) {
         self.names.lock().mounts.insert(folder.to_path_buf(), capacity);
     }
 
-    /// Every file's path, in order.
+    /// Returns the sorted paths of all files.
     pub fn files(&self) -> Vec<PathBuf> {
         self.names.lock().current.keys().cloned().collect()
     }
@@ -341,7 +349,7 @@ impl Disk for MemDisk {
         if !names.folders.contains(from) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        // A folder: all below it moves, durably (the simulation does not tear folder renames).
+        // Rename a directory with all its contents, durably. Torn directory renames are not simulated.
         let moved = |path: &Path| path.strip_prefix(from).ok().map(|rest| to.join(rest));
         let names = &mut *names;
         for map in [&mut names.current, &mut names.durable] {
@@ -400,7 +408,7 @@ impl Disk for MemDisk {
     fn is_rotational(&self, _path: &Path) -> Option<bool> {
         Some(false)
     }
-    /// A disk in memory is never shared.
+    /// Always succeeds, because no other process can access an in-memory disk.
     fn lock(&self, _folder: &Path) -> io::Result<FolderLock> {
         Ok(Box::new(()))
     }
@@ -476,7 +484,7 @@ impl DiskFile for MemFile {
         Ok(self.state.lock().current.len() as u64)
     }
     fn punch_hole(&self, offset: u64, length: u64) -> io::Result<()> {
-        // Splitting an extent takes a block.
+        // Punching a hole needs free space, because splitting an extent allocates a block.
         if self.faults.available.load(Ordering::SeqCst) < SECTOR as u64 {
             return Err(io::Error::from_raw_os_error(rustix::io::Errno::NOSPC.raw_os_error()));
         }

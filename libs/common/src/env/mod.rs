@@ -1,7 +1,7 @@
-//! The seams to the outside world: clock, randomness, disk.
+//! Traits for a component's environment: the clock, randomness and the disk.
 //!
-//! Components take these by constructor. With the `test-util` feature, `mem_disk::MemDisk`, `ManualClock` and
-//! `SeededRng` replace them in tests and simulation, where a crash may lose what was not synced.
+//! Components receive these in their constructors. With the `test-util` feature, tests and the simulator replace them
+//! with `ManualClock`, `SeededRng` and `mem_disk::MemDisk`, which can lose unsynced data in a simulated crash.
 
 mod clock;
 mod direct;
@@ -25,19 +25,19 @@ pub use seeded_rng::SeededRng;
 
 use std::sync::Arc;
 
-/// Everything a component takes from the outside world.
+/// The clock, RNG and disk that a component uses.
 #[derive(Clone)]
 pub struct Env {
-    /// Time.
+    /// The source of time.
     pub clock: Arc<dyn Clock>,
-    /// Randomness.
+    /// The source of randomness.
     pub rng: Arc<dyn Rng>,
-    /// Files.
+    /// The file system.
     pub disk: Arc<dyn Disk>,
 }
 
 impl Env {
-    /// The machine's own.
+    /// Returns the operating system's clock, RNG and file system.
     pub fn system() -> Self {
         Self { clock: Arc::new(SystemClock), rng: Arc::new(SystemRng), disk: Arc::new(RealDisk) }
     }

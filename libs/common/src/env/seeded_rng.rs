@@ -6,12 +6,12 @@ use rand::{RngCore, SeedableRng};
 
 use super::Rng;
 
-/// Repeats itself for the same seed.
+/// An RNG that produces the same sequence for the same seed.
 #[derive(Debug)]
 pub struct SeededRng(Mutex<StdRng>);
 
 impl SeededRng {
-    /// Starts from a seed.
+    /// Creates an RNG from a seed.
     pub fn new(seed: u64) -> Self {
         Self(Mutex::new(StdRng::seed_from_u64(seed)))
     }

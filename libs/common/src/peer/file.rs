@@ -1,4 +1,4 @@
-//! The file that holds a cluster's identity and secret: text, mode 0600, written whole or not at all.
+//! The file that stores a cluster's ID and secret. It is a text file with mode 0600, and is written atomically.
 //!
 //! ```text
 //! version = 1
@@ -26,62 +26,66 @@ struct Text {
     secret: String,
 }
 
-/// Why a secret file cannot be used. No message holds any of the secret.
+/// An error while reading or writing a secret file. The messages never contain any part of the secret.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretFileError {
-    /// It cannot be read or written.
-    #[error("cannot {attempt} the secret file `{}`: {source}", path.display())]
+    /// The file cannot be read or written.
+    #[error("failed to {attempt} the secret file `{}`: {source}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed: `read` or `write`.
         attempt: &'static str,
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// Others may read it.
-    #[error("the secret file `{}` has mode {mode:03o}: others can read it; run `chmod 600` on it (or give it to root and the service's group with mode 440), and make a new cluster if it was read", path.display())]
+    /// Other users have access to the file.
+    #[error(
+        "the secret file `{}` has mode {mode:03o}, so other users can access it; run `chmod 600` on it (or make root \
+         and the service's group its owners, with mode 440), and create a new cluster if the secret has leaked",
+        path.display()
+    )]
     Exposed {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// Its permission bits.
+        /// The file's permission bits.
         mode: u32,
     },
-    /// It belongs to somebody else, who could change it.
-    #[error("the secret file `{}` belongs to user {owner}, not to root or the user of this process", path.display())]
+    /// The file is owned by another user, who could modify it.
+    #[error("the secret file `{}` is owned by user {owner}, not by root or the user of this process", path.display())]
     Foreign {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// Its owner's number.
+        /// The owner's user ID.
         owner: u32,
     },
-    /// It does not hold what it should.
+    /// The file's contents are invalid.
     #[error("the secret file `{}` is not valid: {what}", path.display())]
     Malformed {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the problem.
         what: &'static str,
     },
 }
 
-/// Writes the file, durably, with mode 0600. One that is there already is replaced.
+/// Durably writes the cluster secret file with mode 0600, replacing an existing file.
 ///
 /// # Errors
-/// [`SecretFileError::Io`]; the old file is then untouched.
+/// [`SecretFileError::Io`] if writing fails. The old file is never partially overwritten.
 pub fn save_secret(path: &Path, secret: &ClusterSecret) -> Result<(), SecretFileError> {
     let text = Text { version: VERSION, cluster: secret.cluster.to_string(), secret: hex::encode(secret.expose()) };
-    let text = toml::to_string(&text).expect("three plain values have a text form");
+    let text = toml::to_string(&text).expect("a number and two strings always serialize to TOML");
     write_private(path, text.as_bytes())
 }
 
-/// Writes any file with secrets in it, in the same way.
+/// Atomically and durably writes any file that contains secrets, with mode 0600.
 ///
 /// # Errors
-/// [`SecretFileError::Io`]; the old file is then untouched.
+/// [`SecretFileError::Io`] if writing fails. The old file is never partially overwritten.
 #[expect(
     clippy::disallowed_methods,
-    reason = "the mode must be right from the first moment, which `Disk` does not offer"
+    reason = "the file must be created with mode 0600, which the `Disk` trait does not guarantee"
 )]
 pub fn write_private(path: &Path, bytes: &[u8]) -> Result<(), SecretFileError> {
     let beside = path.with_added_extension("tmp");
@@ -99,20 +103,22 @@ pub fn write_private(path: &Path, bytes: &[u8]) -> Result<(), SecretFileError> {
     write().map_err(|source| SecretFileError::Io { attempt: "write", path: path.to_owned(), source })
 }
 
-/// Reads a file with secrets in it, of at most `max` bytes.
+/// Reads a file that contains secrets and has at most `max` bytes.
 ///
 /// # Errors
-/// The file must be private to the user of this process, or belong to root and be readable by one group at most, which
-/// is how Kubernetes and `/etc` give a secret to a service.
+/// Fails if the file is unreadable, too large or insufficiently protected. It must either be private to the user of
+/// this process, or be owned by root and readable by at most one group, which is how Kubernetes and `/etc` provide
+/// secrets to a service.
 pub fn read_private(path: &Path, max: u64) -> Result<String, SecretFileError> {
     let io = |source| SecretFileError::Io { attempt: "read", path: path.to_owned(), source };
     let file = fs::File::open(path).map_err(io)?;
-    let metadata = file.metadata().map_err(io)?; // of the open file: it cannot be exchanged in between
+    // Stat the open file, so that it cannot be swapped between the check and the read.
+    let metadata = file.metadata().map_err(io)?;
     let process = Owner { user: rustix::process::geteuid().as_raw(), group: rustix::process::getegid().as_raw() };
     let owner = Owner { user: metadata.uid(), group: metadata.gid() };
     check_access(path, metadata.permissions().mode() & 0o777, owner, process)?;
     if metadata.len() > max {
-        return Err(SecretFileError::Malformed { path: path.to_owned(), what: "it is longer than such files are" });
+        return Err(SecretFileError::Malformed { path: path.to_owned(), what: "the file is too large" });
     }
     io::read_to_string(file).map_err(io)
 }
@@ -127,7 +133,7 @@ struct Owner {
 /// Checks the mode and owner of a secret file against the process that reads it.
 fn check_access(path: &Path, mode: u32, owner: Owner, process: Owner) -> Result<(), SecretFileError> {
     const ROOT: u32 = 0;
-    // A writable file in the reader's own name and group got its group bit from a umask, not from an administrator.
+    // A writable file with the reader's own user and group got its group bit from a umask, not from an administrator.
     let is_shared_by_root = owner.user == ROOT && (owner != process || mode & 0o200 == 0);
     let forbidden = if is_shared_by_root { 0o037 } else { 0o077 };
     if mode & forbidden != 0 {
@@ -139,20 +145,20 @@ fn check_access(path: &Path, mode: u32, owner: Owner, process: Owner) -> Result<
     Ok(())
 }
 
-/// Reads the file.
+/// Reads the cluster secret file.
 ///
 /// # Errors
-/// As [`read_private`], and for one that is not valid.
+/// Fails like [`read_private`], or with [`SecretFileError::Malformed`] if the contents are invalid.
 pub fn load_secret(path: &Path) -> Result<ClusterSecret, SecretFileError> {
     let malformed = |what| SecretFileError::Malformed { path: path.to_owned(), what };
     let text = read_private(path, 4096)?;
-    // The parser's own message is not passed on: it quotes the line.
+    // Discard the parser's message, because it quotes the line and could leak the secret.
     let text: Text = toml::from_str(&text)
-        .map_err(|_| malformed("`version`, `cluster` and `secret` are needed, and nothing else"))?;
+        .map_err(|_| malformed("expected exactly the fields `version`, `cluster` and `secret`"))?;
     if text.version != VERSION {
-        return Err(malformed("its version is not 1"));
+        return Err(malformed("unsupported version; expected 1"));
     }
-    let cluster: ClusterId = text.cluster.parse().map_err(|_| malformed("`cluster` is not a cluster's id"))?;
+    let cluster: ClusterId = text.cluster.parse().map_err(|_| malformed("`cluster` is not a valid cluster ID"))?;
     let mut secret = [0; 32];
     hex::decode_to_slice(&text.secret, &mut secret).map_err(|_| malformed("`secret` is not 64 hexadecimal digits"))?;
     Ok(ClusterSecret::new(cluster, secret))
@@ -184,7 +190,9 @@ mod tests {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
             assert!(matches!(load_secret(&path), Err(SecretFileError::Exposed { .. })), "{mode:o}");
         }
-        assert!(save_secret(Path::new("/proc/nowhere/x"), &secret).unwrap_err().to_string().contains("cannot write"));
+        assert!(
+            save_secret(Path::new("/proc/nowhere/x"), &secret).unwrap_err().to_string().contains("failed to write")
+        );
     }
 
     #[test]
@@ -193,13 +201,13 @@ mod tests {
         let path = folder.path().join("cluster.secret");
         let (id, key) = ("1a".repeat(16), "c3".repeat(32));
         for (text, what) in [
-            (String::new(), "are needed"),
-            (format!("version = 1\ncluster = '{id}'\nsecret = '{key}'\nmore = 1"), "nothing else"),
+            (String::new(), "expected exactly the fields"),
+            (format!("version = 1\ncluster = '{id}'\nsecret = '{key}'\nmore = 1"), "expected exactly the fields"),
             (format!("version = 2\ncluster = '{id}'\nsecret = '{key}'"), "version"),
             (format!("version = 1\ncluster = 'x'\nsecret = '{key}'"), "`cluster`"),
             (format!("version = 1\ncluster = '{id}'\nsecret = '{key}00'"), "`secret`"),
-            (format!("version = 1\ncluster = '{id}'\nsecret = {key}"), "are needed"),
-            ("#".repeat(5000), "longer"),
+            (format!("version = 1\ncluster = '{id}'\nsecret = {key}"), "expected exactly the fields"),
+            ("#".repeat(5000), "too large"),
         ] {
             write(&path, &text, 0o600);
             let error = load_secret(&path).unwrap_err().to_string();

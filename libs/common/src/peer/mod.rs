@@ -1,7 +1,8 @@
-//! Who speaks on a connection between roles, and how it proves that it belongs to the cluster.
+//! Peer authentication: how a role proves on a connection that it belongs to the cluster.
 //!
-//! At init a cluster gets an id and a secret; every role's folder holds both. Keys for one purpose each are derived
-//! from the secret with HKDF-SHA-256 (RFC 5869), so that a datanode's block-token key says nothing about peer proofs.
+//! Initializing a cluster generates its ID and secret, and every role stores both in its directory. A separate key for
+//! each purpose is derived from the secret with HKDF-SHA-256 (RFC 5869), so that the block token key, for example,
+//! reveals nothing about the peer authentication key.
 
 mod file;
 
@@ -13,24 +14,27 @@ use crate::id::ClusterId;
 use crate::token::TokenKey;
 use crate::{Error, ErrorCode};
 
-/// What a peer is.
+/// The role of a connection's peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u32)]
 pub enum PeerRole {
-    /// A user's program: proves nothing, and is trusted with its asserted user only in insecure mode on loopback.
+    /// A user's program. It does not authenticate, so its asserted user is trusted only in insecure mode on loopback.
     Client = 1,
-    /// The key-space manager.
+    /// An Ozone Manager.
     Om = 2,
-    /// The container manager.
+    /// A Storage Container Manager.
     Scm = 3,
     /// A datanode.
     Datanode = 4,
-    /// A gateway: may act for users that it authenticated.
+    /// A gateway, which may act on behalf of the users that it has authenticated.
     Gateway = 5,
 }
 
 impl PeerRole {
-    /// The role of a number from the wire.
+    /// Decodes a role from its wire number.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the number is unknown.
     pub fn from_number(number: u32) -> Result<Self, Error> {
         Ok(match number {
             1 => Self::Client,
@@ -38,15 +42,15 @@ impl PeerRole {
             3 => Self::Scm,
             4 => Self::Datanode,
             5 => Self::Gateway,
-            other => return Err(Error::invalid(format!("peer role {other} is not known"))),
+            other => return Err(Error::invalid(format!("unknown peer role {other}"))),
         })
     }
 }
 
-/// A cluster's identity and shared secret, as each role's folder holds it.
+/// A cluster's ID and shared secret, which every role stores in its directory.
 #[derive(Clone)]
 pub struct ClusterSecret {
-    /// Which cluster.
+    /// The cluster's ID.
     pub cluster: ClusterId,
     secret: [u8; 32],
 }
@@ -58,23 +62,23 @@ impl std::fmt::Debug for ClusterSecret {
 }
 
 impl ClusterSecret {
-    /// Takes an id and 32 secret bytes.
+    /// Combines a cluster ID with its 32-byte secret.
     pub const fn new(cluster: ClusterId, secret: [u8; 32]) -> Self {
         Self { cluster, secret }
     }
-    /// The secret bytes, for the file that keeps them.
+    /// Returns the raw secret, for writing it to the secret file.
     pub const fn expose(&self) -> &[u8; 32] {
         &self.secret
     }
-    /// The key of peer proofs.
+    /// Derives the key that authenticates peers.
     pub fn peer_key(&self) -> PeerKey {
         PeerKey(hmac::Key::new(hmac::HMAC_SHA256, &self.derive(b"ozone peer proof v1")))
     }
-    /// The key of block tokens.
+    /// Derives the key that signs block tokens.
     pub fn token_key(&self) -> TokenKey {
         TokenKey::new(&self.derive(b"ozone block token v1"))
     }
-    /// A key for `purpose`, such as listing tokens of a gateway.
+    /// Derives a key for `purpose`, such as signing a gateway's listing continuation tokens.
     pub fn derive(&self, purpose: &[u8]) -> [u8; 32] {
         let mut out = [0; 32];
         hkdf::Salt::new(hkdf::HKDF_SHA256, self.cluster.as_bytes())
@@ -86,10 +90,10 @@ impl ClusterSecret {
     }
 }
 
-/// How far a proof's time may be from the verifier's clock, milliseconds.
+/// Maximum difference between a credential's timestamp and the verifier's clock, in milliseconds.
 pub const PROOF_SKEW_MAX_MS: u64 = 5 * 60 * 1000;
 
-/// The key with which roles of one cluster recognise each other.
+/// The key with which the roles of a cluster authenticate each other.
 #[derive(Clone)]
 pub struct PeerKey(hmac::Key);
 
@@ -99,39 +103,43 @@ impl std::fmt::Debug for PeerKey {
     }
 }
 
-/// What a proof is about: who opens which service of which cluster, when. `context` names the service, so that a proof for one is none for another.
+/// The fields that a peer's MAC covers: which peer connects to which service of which cluster, and when.
 #[derive(Clone, Copy, Debug)]
 pub struct ProofClaims<'a> {
-    /// The cluster the peer believes it belongs to.
+    /// The cluster that the peer claims to belong to.
     pub cluster: ClusterId,
-    /// The peer's own id: a client or datanode id.
+    /// The peer's client ID or datanode ID.
     pub peer: &'a [u8; 16],
-    /// What it is.
+    /// The peer's role.
     pub role: PeerRole,
-    /// UTC milliseconds.
+    /// The peer's current time, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// Drawn for this connection.
+    /// A random value generated for this connection.
     pub nonce: &'a [u8],
-    /// The service being opened, such as `om.Sessions`.
+    /// The service that the peer connects to, such as `om.Sessions`. A MAC for one service is invalid for any other.
     pub context: &'a str,
 }
 
 impl PeerKey {
-    /// Makes the proof.
+    /// Returns the MAC of `claims`.
     pub fn prove(&self, claims: &ProofClaims<'_>) -> Vec<u8> {
         hmac::sign(&self.0, &encode_proof(claims)).as_ref().to_vec()
     }
 
-    /// Checks a proof.
+    /// Verifies a peer's MAC.
     ///
     /// # Errors
-    /// `Unauthenticated`: a wrong proof, or one whose time is off by more than [`PROOF_SKEW_MAX_MS`].
+    /// `Unauthenticated` if the MAC does not match, or if the peer's time is off by more than [`PROOF_SKEW_MAX_MS`].
     pub fn check(&self, claims: &ProofClaims<'_>, proof: &[u8], now_ms: u64) -> Result<(), Error> {
         if claims.time_ms.abs_diff(now_ms) > PROOF_SKEW_MAX_MS {
-            return Err(Error::new(ErrorCode::Unauthenticated, "the peer's clock differs by more than 5 minutes"));
+            return Err(Error::new(
+                ErrorCode::Unauthenticated,
+                "authentication failed: the peer's clock differs by more than 5 minutes; synchronize the clocks",
+            ));
         }
-        hmac::verify(&self.0, &encode_proof(claims), proof)
-            .map_err(|_| Error::new(ErrorCode::Unauthenticated, "the peer does not hold this cluster's key"))
+        hmac::verify(&self.0, &encode_proof(claims), proof).map_err(|_| {
+            Error::new(ErrorCode::Unauthenticated, "authentication failed: the peer does not hold this cluster's key")
+        })
     }
 }
 
@@ -174,6 +182,6 @@ mod tests {
         let other = ClusterSecret::new(ClusterId::from_bytes([9; 16]), [7; 32]);
         assert!(other.peer_key().check(&claims, &proof, 1_000_000).is_err());
         assert_ne!(secret.derive(b"a"), secret.derive(b"b"));
-        assert!(!format!("{secret:?}").contains("07"), "no secret in debug output");
+        assert!(!format!("{secret:?}").contains("07"), "debug output must not contain the secret");
     }
 }

@@ -1,10 +1,10 @@
-//! The audit trail: one line per change and per denial.
+//! The audit log, which has one line per change and per denied request.
 //!
 //! ```text
 //! 2026-01-31T12:00:00.000Z role=om user=alice op=CREATE_BUCKET resource=/s3v/photos result=SUCCESS request_id=4f1c…
 //! 2026-01-31T12:00:00.001Z role=s3g user=- op=PUT_OBJECT resource="/photos/a b" result=UNAUTHENTICATED reason="the …" request_id=…
 //! ```
-//! Values that hold anything but plain characters are quoted and escaped, so that no name can forge a line.
+//! Values that contain special characters are quoted and escaped, so that a crafted name cannot forge a line.
 
 use std::fmt::{self, Write as _};
 
@@ -14,12 +14,12 @@ use crate::Error;
 use crate::env::{Clock, SystemClock};
 use crate::time::Utc;
 
-/// How an operation ended.
+/// The outcome of an audited operation.
 #[derive(Clone, Copy, Debug)]
 pub enum Outcome<'a> {
-    /// It took effect.
+    /// The operation succeeded.
     Success,
-    /// It was refused or failed.
+    /// The operation was denied or failed.
     Failure(&'a Error),
 }
 
@@ -32,24 +32,24 @@ impl<'a, T> From<&'a Result<T, Error>> for Outcome<'a> {
     }
 }
 
-/// What happened.
+/// One entry of the audit log.
 #[derive(Clone, Copy)]
 pub struct Record<'a> {
-    /// The role that decided: `om`, `scm`, `s3g`, `datanode`.
+    /// The role that handled the request: `om`, `scm`, `s3g` or `datanode`.
     pub role: &'static str,
-    /// Who asked; empty where nobody is authenticated.
+    /// The user who made the request, or an empty string if the caller is not authenticated.
     pub who: &'a str,
-    /// What was asked, such as `CREATE_BUCKET`.
+    /// The requested operation, such as `CREATE_BUCKET`.
     pub op: &'static str,
-    /// On what, such as `/s3v/photos/cat.jpg`.
+    /// The target of the operation, such as `/s3v/photos/cat.jpg`.
     pub resource: &'a dyn fmt::Display,
-    /// How it ended.
+    /// Whether the operation succeeded.
     pub outcome: Outcome<'a>,
-    /// The id that runs from gateway to disk.
+    /// The ID that identifies the request in the logs of every role.
     pub request_id: &'a str,
 }
 
-/// Writes one line: to the audit file where there is one, and to the tracing target `audit` where that is enabled.
+/// Writes a record to the audit file, if one is configured, and to the `audit` tracing target, if that is enabled.
 pub fn audit(record: &Record<'_>) {
     if tracing::enabled!(target: "audit", tracing::Level::INFO) {
         let (result, reason) = record.result();
@@ -90,7 +90,7 @@ impl Record<'_> {
     }
 }
 
-/// Shows a value with control characters escaped.
+/// Displays a value with control characters escaped.
 struct Plain<'a>(&'a dyn fmt::Display);
 
 impl fmt::Display for Plain<'_> {
@@ -169,7 +169,7 @@ mod tests {
         (0..100).for_each(write);
         let deadline = std::time::Instant::now() + Duration::from_secs(10);
         while std::fs::read_to_string(&path).unwrap().lines().count() < 100 {
-            assert!(std::time::Instant::now() < deadline, "the audit thread does not write");
+            assert!(std::time::Instant::now() < deadline, "timed out waiting for the audit thread to write");
             std::thread::sleep(Duration::from_millis(5));
         }
         write(100);

@@ -1,7 +1,8 @@
-//! How stores are set up: one number bounds their memory, whatever they hold.
+//! RocksDB options, chosen so that a single setting limits memory use regardless of the amount of data.
 //!
-//! What grows with the number of rows (data blocks, indexes, filters) lies in one cache, of which indexes and filters are cut into partitions, so that a
-//! read needs a few KiB of them rather than a file's whole. Memtables are charged to the same cache. Outside remain some KiB per open file.
+//! Everything that grows with the number of rows (data blocks, indexes and filters) is in one cache. Indexes and
+//! filters are partitioned, so a read loads a few KiB of them instead of those of a whole file. Memtables are charged
+//! to the same cache. Only a few KiB per open file are outside it.
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, LogLevel, LruCacheOptions, Options,
@@ -10,18 +11,20 @@ use rocksdb::{
 
 use crate::TableOptions;
 
-/// LIMIT: bytes of RocksDB's own text log, in two files.
+/// LIMIT: maximum size of each of RocksDB's two info log files, in bytes.
 const INFO_LOG_BYTES: usize = 1 << 20;
-/// A value of a [`TableOptions::Values`] table from this size on lies in a blob file.
+/// Minimum size, in bytes, at which a value in a [`TableOptions::Values`] table is stored in a blob file.
 const BLOB_BYTES_MIN: u64 = 256;
-/// LIMIT: bytes a second that compactions write; flushes go before them. So they cannot take the disk from the log, whose syncs callers wait for.
+/// LIMIT: maximum write rate of compactions, which keeps them from delaying the log syncs that callers wait for.
+/// Flushes have priority over compactions.
 const COMPACTION_BYTES_PER_SECOND: i64 = 128 << 20;
-/// A block of 4 KiB holds some 50 rows of small files: a read decompresses half as much as of RocksDB's usual 8, for an index of 1 % of the data.
+/// The size of a data block. A 4 KiB block holds about 50 rows of small files. A read decompresses half as much as with
+/// the common 8 KiB, and the index is 1% of the data.
 const BLOCK_BYTES: usize = 4 << 10;
-/// Memtables take at most so much, however much memory there is: beyond it a flush takes longer and saves nothing.
+/// Maximum memory for memtables, regardless of the total budget. Larger memtables only make flushes slower.
 const WRITE_BUFFER_BYTES_MAX: usize = 128 << 20;
 
-/// Memory that several stores of one process share. Clones are the same memory.
+/// A memory budget that several stores in one process can share. Clones share the same budget.
 #[derive(Clone)]
 pub struct Memory {
     pub(super) cache: Cache,
@@ -30,17 +33,17 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// `total_bytes` for everything, of which memtables take a quarter before they are flushed.
+    /// Creates a budget of `total_bytes`, of which memtables may use a quarter, up to 128 MiB, before they are flushed.
     pub fn of(total_bytes: usize) -> Self {
         Self::new(total_bytes, (total_bytes / 4).min(WRITE_BUFFER_BYTES_MAX))
     }
 
-    /// `total_bytes` for blocks, indexes, filters and memtables together, of which memtables may take `write_buffer_bytes` before they are
-    /// flushed.
+    /// Creates a budget of `total_bytes` for blocks, indexes, filters and memtables. Memtables may use
+    /// `write_buffer_bytes` of it before they are flushed.
     pub fn new(total_bytes: usize, write_buffer_bytes: usize) -> Self {
         let mut options = LruCacheOptions::default();
         options.set_capacity(total_bytes);
-        // Few shards: the cache is small and its shards must each hold a filter block.
+        // Use few shards, because the cache is small and each shard must be able to hold a filter block.
         options.set_num_shard_bits(if total_bytes < 256 << 20 { 2 } else { 4 });
         let cache = Cache::new_lru_cache_opts(&options);
         let write_buffers =
@@ -48,25 +51,25 @@ impl Memory {
         Self { cache, write_buffers, write_buffer_bytes }
     }
 
-    /// Bytes taken at the moment: of all, and of that by memtables.
+    /// Returns the total number of bytes in use, and the part of it that memtables use.
     pub fn usage(&self) -> (usize, usize) {
         (self.cache.get_usage(), self.write_buffers.get_usage())
     }
 }
 
 impl Default for Memory {
-    /// 128 MiB; taken only as needed.
+    /// Returns a budget of 128 MiB. Memory is allocated on demand.
     fn default() -> Self {
         Self::of(128 << 20)
     }
 }
 
-/// How a store is opened. These are components and limits, not settings of an operator.
+/// Options for opening a store. They are set by code, not by operators.
 #[derive(Clone)]
 pub struct RocksOptions {
-    /// Memory, possibly shared with other stores.
+    /// The memory budget, which other stores may share.
     pub memory: Memory,
-    /// Most table files kept open.
+    /// Maximum number of table files that are kept open.
     pub max_open_files: i32,
 }
 
@@ -84,11 +87,11 @@ pub(super) fn db_options(options: &RocksOptions) -> Options {
     db.set_paranoid_checks(true);
     db.set_write_buffer_manager(&options.memory.write_buffers);
     db.set_max_open_files(options.max_open_files);
-    // One flush and one compaction at a time, for which `threads.rs` provides.
+    // Allow one flush and one compaction at a time. `threads.rs` reserves a thread for each.
     db.set_max_background_jobs(2);
     db.set_max_subcompactions(1);
     db.set_ratelimiter(COMPACTION_BYTES_PER_SECOND, 100_000, 10);
-    // Writes of one member come from one thread; the concurrent memtable path only costs.
+    // A member writes from a single thread, so concurrent memtable writes would only add overhead.
     db.set_allow_concurrent_memtable_write(false);
     db.set_bytes_per_sync(1 << 20);
     db.set_log_level(LogLevel::Warn);
@@ -97,7 +100,7 @@ pub(super) fn db_options(options: &RocksOptions) -> Options {
     db.set_max_manifest_file_size(16 << 20);
     db.set_stats_dump_period_sec(0);
     db.set_stats_persist_period_sec(0);
-    // A start opens no table file but those it reads.
+    // Do not open every table file at startup just to collect statistics.
     db.set_skip_stats_update_on_db_open(true);
     db
 }
@@ -109,11 +112,12 @@ pub(super) fn table_options(kind: TableOptions, memory: &Memory) -> Options {
     blocks.set_block_size(BLOCK_BYTES);
     blocks.set_bloom_filter(10.0, false);
     blocks.set_optimize_filters_for_memory(true);
-    // In the cache, and in partitions, so that one number bounds memory whatever the number of keys. A filter on prefixes (bucket ids) was left out:
-    // rows of a bucket lie together, so a scan opens one file per level with or without it.
+    // Partition indexes and filters and keep them in the cache, so that the budget limits memory for any number of
+    // keys. A prefix filter on bucket IDs would not help: a bucket's rows are adjacent, so a scan opens one file per
+    // level either way.
     blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     blocks.set_partition_filters(true);
-    // Names that follow each other are alike: of the index's keys only the differences are stored.
+    // Adjacent keys are similar, so delta-encode the index keys.
     blocks.set_index_block_restart_interval(8);
     blocks.set_metadata_block_size(4 << 10);
     blocks.set_cache_index_and_filter_blocks(true);
@@ -123,20 +127,20 @@ pub(super) fn table_options(kind: TableOptions, memory: &Memory) -> Options {
     let mut family = Options::default();
     family.set_block_based_table_factory(&blocks);
     family.set_write_buffer_size(memory.write_buffer_bytes.max(1 << 20));
-    // Many tables are nearly empty; a big arena block each would be charged to the cache.
+    // Many tables are nearly empty, and a large arena block for each would be charged to the cache.
     family.set_arena_block_size(64 << 10);
     family.set_max_write_buffer_number(3);
     family.set_level_compaction_dynamic_level_bytes(true);
     family.set_compression_type(DBCompressionType::Lz4);
     family.set_bottommost_compression_type(DBCompressionType::Zstd);
     if kind == TableOptions::Listing {
-        // Rows are read one at a time from all over. A small file's key takes 66 bytes with LZ4 and 52 with zstd; a get that misses the cache costs a
-        // third more CPU with zstd.
+        // These tables serve random point reads, so prefer fast decompression. A small file's key row takes 66 bytes
+        // with LZ4 and 52 with zstd, but a get that misses the cache costs a third more CPU with zstd.
         family.set_bottommost_compression_type(DBCompressionType::Lz4);
     }
     match kind {
         TableOptions::Rows | TableOptions::Few => {}
-        // A file with a window of mostly deletes is compacted soon, so that a scan does not wade through them.
+        // Promptly compact files that have a high density of deletes, so that scans do not have to skip them.
         TableOptions::Queue | TableOptions::Listing => family.add_compact_on_deletion_collector_factory(1024, 256, 0.5),
         TableOptions::Values => {
             family.set_enable_blob_files(true);

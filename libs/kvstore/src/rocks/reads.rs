@@ -1,17 +1,17 @@
-//! How many blocks a read has to fetch from the file system, by RocksDB's own count.
+//! Counts the blocks that a read loads from the file system, using RocksDB's performance counters.
 
 use metrics::{Counter, counter};
 use rocksdb::perf::{PerfContext, PerfMetric};
 
-/// Point reads by the data blocks they fetched; none where the block was in the cache.
+/// Counters of point reads, by the number of data blocks that they loaded. A cache hit loads none.
 pub(super) struct Reads([Counter; 4]);
 
-/// Blocks that a read fetched.
+/// The number of blocks that a read loaded from the file system.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Fetched {
-    /// With rows.
+    /// Data blocks, which contain rows.
     pub data: u64,
-    /// Partitions of indexes and filters.
+    /// Index and filter partitions.
     pub meta: u64,
 }
 
@@ -20,7 +20,7 @@ impl Reads {
         Self(["0", "1", "2", "more"].map(|blocks| counter!("ozone_store_gets_total", "blocks_read" => blocks)))
     }
 
-    /// Does a point read and counts it.
+    /// Runs a point read and records it in the metrics.
     pub fn count<T>(&self, read: impl FnOnce() -> T) -> T {
         let (found, fetched) = fetched(read);
         self.0[(fetched.data as usize).min(self.0.len() - 1)].increment(1);
@@ -28,24 +28,27 @@ impl Reads {
     }
 }
 
-/// Does one read and says which blocks RocksDB fetched for it. Of reads inside each other only the inner one's are known.
+/// Runs `read` and returns its result with the blocks that RocksDB loaded for it.
+///
+/// If calls are nested, only the blocks of the inner read are counted.
 pub fn fetched<T>(read: impl FnOnce() -> T) -> (T, Fetched) {
-    // The counters belong to the thread.
+    // The counters are thread-local.
     let mut context = PerfContext::default();
     context.reset();
     let done = read();
     let all = context.metric(PerfMetric::BlockReadCount);
-    // Which kinds they were is told in words only, which takes microseconds: asked for where it matters, and that is rare.
+    // Block types are available only in the text report, which takes microseconds to build. Request it only in the rare
+    // case of more than one block.
     let meta = if all > 1 { meta(&context.report(true)) } else { 0 };
     (done, Fetched { data: all.saturating_sub(meta), meta })
 }
 
-/// Deleted rows that scans of this thread have passed over, ever; begins anew with each point read.
+/// Returns the number of deleted rows that scans on this thread have skipped. Each point read resets the count.
 pub(super) fn deleted_skipped() -> u64 {
     PerfContext::default().metric(PerfMetric::InternalDeleteSkippedCount)
 }
 
-/// Indexes and filters read, out of `name = count, name = count`.
+/// Returns the number of index and filter blocks in a report of the form `name = count, name = count`.
 fn meta(report: &str) -> u64 {
     let count = |entry: &str| match entry.trim().split_once(" = ")? {
         ("index_block_read_count" | "filter_block_read_count", count) => count.parse::<u64>().ok(),

@@ -1,4 +1,4 @@
-//! Rows of small tables that most operations read, kept in memory beside the files: a get of one costs a tenth.
+//! Keeps an in-memory copy of small, frequently read tables, which makes a get ten times cheaper.
 
 use std::collections::HashMap;
 use std::ops::Bound;
@@ -11,12 +11,12 @@ use crate::{Batch, Direction, Op, Read, Result, Table, TableOptions};
 
 type Rows = HashMap<Bytes, Bytes>;
 
-/// The tables of kind [`TableOptions::Few`] with all their rows, as the store has them.
+/// A complete copy of all [`TableOptions::Resident`] tables of a store.
 #[derive(Default)]
 pub(super) struct Resident(Vec<(Table, RwLock<Rows>)>);
 
 impl Resident {
-    /// Reads them.
+    /// Loads the resident tables from `store`.
     pub fn load(store: &RocksStore, tables: &[(Table, TableOptions)]) -> Result<Self> {
         let few = tables.iter().filter(|(_, kind)| *kind == TableOptions::Few);
         let load = |(table, _): &(Table, TableOptions)| {
@@ -30,12 +30,13 @@ impl Resident {
         self.0.iter().find(|(known, _)| *known == table).map(|(_, rows)| rows)
     }
 
-    /// The value of a key; `None` where the table is not one of these.
+    /// Returns the value of `key`. The outer `None` means that the table is not resident.
     pub fn get(&self, table: Table, key: &[u8]) -> Option<Option<Bytes>> {
         self.rows(table).map(|rows| rows.read().get(key).cloned())
     }
 
-    /// Has `write` write a batch, and follows where it succeeded. Readers see the rows before or those after.
+    /// Calls `write` to store `batch` and, if that succeeds, applies the batch to the in-memory copy. Readers see the
+    /// rows either before or after the whole batch.
     pub fn follow(&self, batch: &Batch, write: impl FnOnce() -> Result<()>) -> Result<()> {
         let touched = |rows: &&(Table, RwLock<Rows>)| batch.ops.iter().any(|op| op.table() == rows.0);
         let mut locked: Vec<(Table, RwLockWriteGuard<'_, Rows>)> =

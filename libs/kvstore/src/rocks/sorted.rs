@@ -1,4 +1,4 @@
-//! Many rows at once: written in order into files of their own, which a store then takes over without reading them.
+//! Bulk loading: sorted rows are written to SST files, which a store then ingests without rewriting them.
 
 use std::path::{Path, PathBuf};
 
@@ -8,23 +8,25 @@ use super::options::{Memory, table_options};
 use super::{RocksStore, convert};
 use crate::{Error, Result, Table, TableOptions};
 
-/// Writes rows into a file that [`RocksStore::take_over`] adds to a table. Takes constant memory; several can be written side by side.
+/// Writes rows to a file that [`RocksStore::ingest`] can add to a table.
+///
+/// A writer uses constant memory, and several writers can run in parallel.
 pub struct SortedWriter {
     options: Options,
     path: PathBuf,
 }
 
 impl SortedWriter {
-    /// For a table that is used as `kind` says.
+    /// Creates a writer of the file `path`, for a table with the options `kind`.
     pub fn new(path: &Path, kind: TableOptions) -> Self {
-        // The cache is not used for writing, only named by the format's options.
+        // The table options require a cache, but writing does not use it.
         Self { options: table_options(kind, &Memory::of(1 << 20)), path: path.to_path_buf() }
     }
 
-    /// Writes the file; keys must ascend and be all different. Answers its size.
+    /// Writes the file and returns its size in bytes. The keys must be strictly ascending.
     ///
     /// # Errors
-    /// The disk's, or a key that does not follow the last.
+    /// Fails if the disk fails or a key is out of order.
     pub fn write<K: AsRef<[u8]>, V: AsRef<[u8]>>(&self, rows: impl IntoIterator<Item = (K, V)>) -> Result<u64> {
         let failed = |e: rocksdb::Error| convert(format!("write rows to `{}`", self.path.display()), &e);
         let mut file = SstFileWriter::create(&self.options);
@@ -38,28 +40,30 @@ impl SortedWriter {
 }
 
 impl RocksStore {
-    /// Adds the rows of files to a table that is none of [`TableOptions::Few`], all or none, durably. The files must lie on the store's file system, and are gone afterwards. Rows that are there
-    /// already are replaced.
+    /// Atomically and durably adds the rows in `files` to a table, replacing existing rows with the same keys.
+    ///
+    /// The table must not be [`TableOptions::Resident`]. The files are moved into the store, so they must be on its
+    /// file system.
     ///
     /// # Errors
-    /// Where a file is damaged or not of a [`SortedWriter`], or the disk fails.
+    /// Fails if a file is corrupt or was not written by a [`SortedWriter`], or if the disk fails.
     pub fn take_over(&self, table: Table, files: &[PathBuf]) -> Result<()> {
         if files.is_empty() {
             return Ok(());
         }
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
-        let family = self.family(table, "take over rows")?;
+        let family = self.family(table, "ingest files")?;
         let taken = self.db.ingest_external_file_cf_opts(family, &options, files.to_vec());
-        taken.map_err(|error| self.error("take over rows", &error))
+        taken.map_err(|error| self.error("ingest files", &error))
     }
 
-    /// Bytes of a table's files.
+    /// Returns the total size of a table's SST files, in bytes.
     pub fn table_bytes(&self, table: Table) -> Result<u64> {
-        let family = self.family(table, "size of table")?;
+        let family = self.family(table, "query a table's size")?;
         let size = self.db.property_int_value_cf(family, rocksdb::properties::TOTAL_SST_FILES_SIZE);
-        let size = size.map_err(|error| self.error("size of table", &error))?;
-        size.ok_or_else(|| Error::UnknownTable { attempted: "size of table".into(), table: table.0.into() })
+        let size = size.map_err(|error| self.error("query a table's size", &error))?;
+        size.ok_or_else(|| Error::UnknownTable { attempted: "query a table's size".into(), table: table.0.into() })
     }
 }
 
@@ -85,7 +89,7 @@ mod tests {
         assert!(SortedWriter::new(&files[0], TableOptions::Listing).write([("a", "1"), ("b", "2")]).unwrap() > 0);
         SortedWriter::new(&files[1], TableOptions::Listing).write([("c", "3")]).unwrap();
         store.take_over(TABLE, &files).unwrap();
-        assert!(files.iter().all(|file| !file.exists()), "they are moved");
+        assert!(files.iter().all(|file| !file.exists()), "the files should be moved into the store");
         store.flush().unwrap();
         drop(store);
         let store = open();

@@ -1,17 +1,19 @@
-//! RocksDB's background threads, which all stores of a process share. There are as many of each kind as stores were open at a time, so that a store whose disk hangs keeps
-//! no other from flushing and compacting.
+//! Sizes RocksDB's background thread pools, which all stores in a process share.
+//!
+//! Each pool has as many threads as the peak number of open stores, so that a store with a hung disk cannot block the
+//! flushes and compactions of other stores.
 
 use parking_lot::Mutex;
 
-/// Stores that are open, and the most that were.
+/// The current and the peak number of open stores.
 static STORES: Mutex<(i32, i32)> = Mutex::new((0, 0));
 
-/// A store's share: a thread that flushes, and one that compacts.
+/// One store's reservation of a flush thread and a compaction thread.
 pub(super) struct Threads(());
 
 impl Threads {
     pub(super) fn reserve() -> Result<Self, rocksdb::Error> {
-        // Each is a handle of the one of the process.
+        // Every `Env` is a handle to the same process-wide environment.
         let mut env = rocksdb::Env::new()?;
         let (open, most) = &mut *STORES.lock();
         *open += 1;
