@@ -1,6 +1,7 @@
-//! End to end: the built program, real clients, real signals. One binary, a module per client or topic.
+//! End-to-end tests that run the `ozone` binary with real clients and real signals. All tests are in one binary, with
+//! one module per client or topic.
 
-#![expect(clippy::disallowed_methods, reason = "tests look at files from outside of the program")]
+#![expect(clippy::disallowed_methods, reason = "tests access files directly, from outside the server processes")]
 
 mod acl;
 mod aws_cli;

@@ -1,7 +1,9 @@
-//! Replicated log: execute on the leader, log effects, apply rows, snapshot.
+//! Raft-based replication for the OM and the SCM. The leader executes each command and appends its effects (row
+//! changes) to the log, and every member applies those effects. A member that is too far behind receives a snapshot.
 //!
-//! A role gives an [`executor::Executor`] and opens a [`group::Group`]; `core` is the protocol without I/O, `log_store` the log on disk,
-//! `group` what drives both. docs/internals/consensus.md tells the whole.
+//! A role implements [`executor::Executor`] and opens a [`group::Group`]. The `core` module contains the Raft protocol
+//! without I/O, `log_store` stores the log on disk, and `group` drives both. See docs/internals/consensus.md for the
+//! design.
 
 mod call;
 pub mod core;

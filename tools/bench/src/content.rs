@@ -1,17 +1,18 @@
-//! What keys hold: bytes that follow from a seed and the key's name.
+//! Deterministic key contents, derived from a seed and the key's name.
 //!
-//! A pool of random bytes is made once from the seed; a key's content is the pool read round and round from a place that its
-//! name gives. So nothing is drawn or copied per key, two keys differ (with a chance of one in millions that they do not), and
-//! whoever knows seed and name can check any part.
+//! The seed generates one pool of random bytes. A key's content is that pool, read cyclically from an offset derived
+//! from the key's name. As a result, no bytes are generated or copied per key, and any range of a key can be validated
+//! from the seed and the name. The chance that two keys have the same content is one in several million.
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 
-/// Bytes of the pool: a prime number, so that periods of a pattern in blocks or chunks do not meet it.
+/// Size of the pool in bytes. It is a prime number, so that the content's period does not align with block or chunk
+/// boundaries.
 const POOL: usize = 4_194_301;
 
-/// The contents of all keys of one seed.
+/// Generates and validates the contents of all keys for one seed.
 #[derive(Clone, Debug)]
 pub struct Contents {
     pool: Bytes,
@@ -19,15 +20,15 @@ pub struct Contents {
 }
 
 impl Contents {
-    /// Makes the pool.
+    /// Generates the pool of random bytes from `seed`.
     pub fn new(seed: u64) -> Self {
         let mut pool = vec![0; POOL];
         StdRng::seed_from_u64(seed).fill_bytes(&mut pool);
         Self { pool: pool.into(), seed }
     }
 
-    /// Where in the pool a key's content begins: FNV-1a of its name, mixed (SplitMix64) so that names that differ in a digit
-    /// are far apart.
+    /// Returns the offset in the pool at which a key's content starts. The offset is the FNV-1a hash of the name, mixed
+    /// with SplitMix64 so that names that differ in one digit start far apart.
     fn start(&self, name: &[u8]) -> usize {
         let mut hash = name.iter().fold(0xcbf2_9ce4_8422_2325 ^ self.seed, |hash, byte| {
             (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
@@ -37,7 +38,7 @@ impl Contents {
         ((hash ^ (hash >> 31)) % POOL as u64) as usize
     }
 
-    /// The first `length` bytes of a key's content, in pieces that share the pool.
+    /// Returns the first `length` bytes of a key's content as zero-copy slices of the pool.
     pub fn pieces(&self, name: &[u8], length: u64) -> impl Iterator<Item = Bytes> + use<> {
         let pool = self.pool.clone();
         let mut at = self.start(name);
@@ -54,7 +55,7 @@ impl Contents {
         })
     }
 
-    /// Whether `bytes` are what stands at `offset` of a key's content.
+    /// Returns whether `bytes` equal the key's expected content at `offset`.
     pub fn matches(&self, name: &[u8], offset: u64, bytes: &[u8]) -> bool {
         let mut at = (self.start(name) + (offset % POOL as u64) as usize) % POOL;
         let mut rest = bytes;

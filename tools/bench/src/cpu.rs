@@ -1,25 +1,25 @@
-//! What processes used: CPU time and memory, from `/proc`.
+//! Reads the CPU time and memory usage of processes from `/proc`.
 
 use std::io;
 
 use anyhow::{Context, Result, bail};
 
-/// The kernel's unit of CPU time in `/proc` is 1/100 s on every machine that this runs on (USER_HZ).
+/// Clock ticks per second (`USER_HZ`), the unit of CPU times in `/proc`. It is 100 on all supported platforms.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// A process of the cluster, by the role it plays.
+/// A cluster process whose resource usage is measured.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Process {
-    /// `om`, `dn1`, `s3g`, or `all`.
+    /// Name of the process's role, such as `om`, `dn1`, `s3g` or `all`.
     pub role: String,
-    /// Its number.
+    /// Process ID.
     pub pid: u32,
 }
 
-/// Reads `om=12 scm=13`, as `OZONE_PIDS` in `cluster.env` has it.
+/// Parses a list such as `om=12 scm=13`, which is the format of `OZONE_PIDS` in `cluster.env`.
 ///
 /// # Errors
-/// A word that is no such pair.
+/// Fails if an entry is not a `ROLE=PID` pair.
 pub fn parse_pids(text: &str) -> Result<Vec<Process>> {
     text.split([' ', ','])
         .filter(|word| !word.is_empty())
@@ -27,29 +27,29 @@ pub fn parse_pids(text: &str) -> Result<Vec<Process>> {
             Some((role, pid)) if !role.is_empty() && pid.parse::<u32>().is_ok_and(|pid| pid > 0) => {
                 Ok(Process { role: role.to_owned(), pid: pid.parse()? })
             }
-            _ => bail!("`{word}`: processes are named as in `om=12 scm=13`"),
+            _ => bail!("invalid process `{word}`: expected ROLE=PID, as in `om=12 scm=13`"),
         })
         .collect()
 }
 
-/// What a process has used so far.
+/// The resource usage of a process.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct Usage {
-    /// User and system time of all its threads, seconds.
+    /// User and system CPU time of all threads, in seconds.
     pub cpu_seconds: f64,
-    /// Resident now, bytes.
+    /// Current resident memory in bytes.
     pub resident: u64,
-    /// Resident at most since it began, bytes.
+    /// Peak resident memory since the process started, in bytes.
     pub resident_peak: u64,
 }
 
-/// Asks for a process.
+/// Returns the resource usage of process `pid` since it started.
 ///
 /// # Errors
-/// It is gone, or `/proc` does not show it.
+/// Fails if the process has exited or is not visible in `/proc`.
 pub fn usage(pid: u32) -> Result<Usage> {
     let read = |file: &str| -> io::Result<String> { std::fs::read_to_string(format!("/proc/{pid}/{file}")) };
-    let shown = || format!("process {pid}");
+    let shown = || format!("failed to read the resource usage of process {pid} from /proc");
     let cpu_seconds = parse_stat(&read("stat").with_context(shown)?).with_context(shown)?;
     let status = read("status").with_context(shown)?;
     let kib = |name: &str| {
@@ -59,13 +59,14 @@ pub fn usage(pid: u32) -> Result<Usage> {
     Ok(Usage { cpu_seconds, resident: kib("VmRSS:"), resident_peak: kib("VmHWM:") })
 }
 
-/// User and system time out of `/proc/PID/stat` (proc(5): fields 14 and 15). The program's name, field 2, may hold anything.
+/// Parses `/proc/PID/stat` and returns the sum of user and system time in seconds (fields 14 and 15 in proc(5)). Field
+/// 2, the program name, may contain any character, including spaces and parentheses.
 fn parse_stat(text: &str) -> Result<f64> {
-    let (_, fields) = text.rsplit_once(')').context("no program name in it")?;
+    let (_, fields) = text.rsplit_once(')').context("the stat file contains no program name")?;
     let mut ticks = fields.split_whitespace().skip(11).take(2).map(str::parse::<u64>);
     match (ticks.next(), ticks.next()) {
         (Some(Ok(user)), Some(Ok(system))) => Ok((user + system) as f64 / TICKS_PER_SECOND),
-        _ => bail!("no CPU times in it"),
+        _ => bail!("the stat file contains no valid CPU times"),
     }
 }
 

@@ -1,7 +1,9 @@
-//! `ozone freon dfsio`: the method of Hadoop's TestDFSIO. Files of one size are written, then read, each from front to end by one task, several tasks at a time.
+//! `ozone freon dfsio`: a benchmark that follows Hadoop's TestDFSIO. It writes files of equal size and then reads them.
+//! Several tasks run concurrently, and each file is processed sequentially by one task.
 //!
-//! Its figures are TestDFSIO's (`org.apache.hadoop.fs.TestDFSIO`, `analyzeResult`): throughput is all bytes over the sum of the tasks' times; the average rate is the mean of the
-//! files' own rates, whose standard deviation tells how evenly tasks went. Beside them stands what is paid for: CPU time for a GiB, and the price of it all.
+//! The results are computed as in `analyzeResult` of `org.apache.hadoop.fs.TestDFSIO`. Throughput is the total bytes
+//! divided by the sum of the task times. The average rate is the mean of the per-file rates, and their standard
+//! deviation shows how evenly the tasks ran. The report adds the CPU time per GiB and the total cost of the run.
 
 use std::fmt::Write;
 
@@ -16,57 +18,58 @@ use crate::{KeySpace, ockg, ockv};
 const MIB: f64 = (1u64 << 20) as f64;
 const GIB: f64 = (1u64 << 30) as f64;
 
-/// What resources cost, in any currency.
+/// Resource prices, in any currency.
 #[derive(Clone, Copy, PartialEq, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Prices {
-    /// A busy core for an hour.
+    /// Price of one fully used core for one hour.
     pub core_hour: f64,
-    /// A GiB of memory for an hour.
+    /// Price of one GiB of memory for one hour.
     pub memory_gib_hour: f64,
 }
 
-/// Both halves of a run.
+/// The results of both phases of a run.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
-    /// Writing.
+    /// Results of the write phase.
     pub write: Half,
-    /// Reading what was written; each byte is compared.
+    /// Results of the read phase, which validates every byte.
     pub read: Half,
 }
 
-/// The figures of writing or of reading.
+/// The results of the write phase or the read phase.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Half {
-    /// Files that were written or read in full.
+    /// Number of files that were completely written or read.
     pub files: u64,
-    /// Their bytes.
+    /// Total size of those files in bytes.
     pub bytes: u64,
-    /// Files that failed.
+    /// Number of files that failed.
     pub errors: u64,
-    /// The first messages of those.
+    /// Messages of the first few errors.
     pub first_errors: Vec<String>,
-    /// From the first task's begin to the last one's end.
+    /// Time from the start of the first task to the end of the last task, in seconds.
     pub seconds: f64,
-    /// All bytes over the sum of the tasks' times, MiB/s.
+    /// Total bytes divided by the sum of the task times, in MiB/s.
     pub throughput: f64,
-    /// Mean of the files' rates, MiB/s.
+    /// Mean of the per-file rates, in MiB/s.
     pub average_rate: f64,
-    /// Their standard deviation, MiB/s.
+    /// Standard deviation of the per-file rates, in MiB/s.
     pub rate_deviation: f64,
-    /// CPU time of the cluster's processes for a GiB, seconds.
+    /// CPU seconds that the cluster's processes used per GiB.
     pub cpu_seconds_per_gib: f64,
-    /// CPU time of the tasks themselves for a GiB, seconds.
+    /// CPU seconds that the benchmark's tasks used per GiB.
     pub task_cpu_seconds_per_gib: f64,
-    /// What CPU time and memory of cluster and tasks cost, where prices are known.
+    /// Cost of the CPU time and memory of the cluster and the tasks, or `None` if no prices were given.
     pub cost: Option<f64>,
 }
 
-/// Writes `load.number_of_tests` files, and reads them. `progress` is asked for the display of each half.
+/// Writes `load.number_of_tests` files and reads them back. Calls `progress` once per phase to create that phase's
+/// progress callback.
 ///
 /// # Errors
-/// A watched process is gone. Files that fail are counted, not returned.
+/// Fails if a monitored process has exited. Failed files are counted in the report instead.
 pub async fn run<P: Fn(u64) + Send + Sync + 'static>(
     client: &Client,
     bucket: &BucketInfo,
@@ -113,17 +116,17 @@ impl Half {
 }
 
 impl Report {
-    /// Files that failed.
+    /// Returns the number of failed files in both phases.
     pub fn errors(&self) -> u64 {
         self.write.errors + self.read.errors
     }
 
-    /// The figures for people, in TestDFSIO's words and order.
+    /// Formats the report as text, with the same labels and order as TestDFSIO.
     pub fn text(&self) -> String {
         let mut text = String::new();
         for (name, half) in [("write", &self.write), ("read", &self.read)] {
             let mut line = |what: &str, value: String| {
-                writeln!(text, "{what:>26}: {value}").expect("writing to a String does not fail");
+                writeln!(text, "{what:>26}: {value}").expect("writing to a String cannot fail");
             };
             line("----- TestDFSIO -----", name.to_owned());
             line("Number of files", half.files.to_string());
@@ -158,7 +161,7 @@ mod tests {
     #[test]
     fn figures_are_testdfsios() {
         let mut totals = Totals::default();
-        // 100 MiB in 1 s and in 4 s.
+        // Two files of 100 MiB, which take 1 s and 4 s.
         for seconds in [1, 4] {
             totals.add(Duration::from_secs(seconds), 1, 100 << 20);
         }
@@ -172,11 +175,11 @@ mod tests {
         };
         let half = Half::new(&measured, Some(Prices { core_hour: 1000.0, memory_gib_hour: 450.0 }));
         assert_eq!((half.files, half.bytes, half.average_rate, half.rate_deviation), (2, 200 << 20, 62.5, 37.5));
-        assert!((half.throughput - 40.0).abs() < 0.01, "200 MiB in 5 seconds of tasks: {}", half.throughput);
+        assert!((half.throughput - 40.0).abs() < 0.01, "expected 200 MiB in 5 s of task time: {}", half.throughput);
         assert!((half.cpu_seconds_per_gib - 1.8 * 5.12).abs() < 1e-9);
-        assert!((half.cost.unwrap() - 2.0).abs() < 1e-9, "3.6 s of a core, and 2 GiB for 4 s");
+        assert!((half.cost.unwrap() - 2.0).abs() < 1e-9, "expected the cost of 3.6 CPU seconds and of 2 GiB for 4 s");
         let report = Report { write: half.clone(), read: Half::new(&Measured::default(), None) };
         assert!(report.text().contains("Average IO rate mb/sec: 62.50\n"), "{}", report.text());
-        assert_eq!((report.read.throughput, report.read.cost), (0.0, None), "nothing is no division");
+        assert_eq!((report.read.throughput, report.read.cost), (0.0, None), "an empty phase must not divide by zero");
     }
 }

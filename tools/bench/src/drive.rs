@@ -1,4 +1,4 @@
-//! Many workers that do one operation after the other, for a number of operations or for a time.
+//! Runs concurrent workers for a fixed number of operations or a fixed duration, and collects their statistics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,30 +13,30 @@ use tokio::time::Instant;
 use crate::cpu::{self, Process, Usage};
 use crate::histogram::Histogram;
 
-/// LIMIT: messages kept of operations that failed.
+/// LIMIT: Maximum number of error messages kept for the report.
 const MESSAGES_MAX: usize = 5;
 
-/// How much load.
+/// Options that control the concurrency and length of a run.
 #[derive(Args, Clone, Debug)]
 pub struct Load {
-    /// Operations at the same time
+    /// Run this many operations concurrently
     #[arg(short, long, visible_alias = "thread", default_value_t = 10, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub threads: u32,
-    /// Operations in all
+    /// Run this many operations in total
     #[arg(short, long, visible_alias = "number", default_value_t = 1000, value_name = "COUNT")]
     pub number_of_tests: u64,
-    /// Go on for so long instead, whatever the number
+    /// Run for this long instead of for a fixed number of operations
     #[arg(long, value_name = "TIME")]
     pub duration: Option<TimeSpan>,
-    /// Processes whose CPU time is counted, as in `om=12 scm=13`
+    /// Measure the CPU time and memory of these processes, such as `om=12 scm=13`
     #[arg(long, env = "OZONE_PIDS", value_name = "PIDS", default_value = "", value_parser = parse_processes)]
     pub pids: Processes,
-    /// Give up after so many failed operations
+    /// Stop after this many failed operations
     #[arg(long, default_value_t = 100, value_name = "COUNT")]
     pub errors_max: u64,
 }
 
-/// The processes to watch. A type of its own, since clap takes a `Vec` for many arguments.
+/// The processes to monitor. This is a newtype because clap treats a `Vec` field as a repeated argument.
 #[derive(Clone, Debug, Default)]
 pub struct Processes(pub Vec<Process>);
 
@@ -44,33 +44,33 @@ fn parse_processes(text: &str) -> anyhow::Result<Processes> {
     Ok(Processes(cpu::parse_pids(text)?))
 }
 
-/// What one operation did.
+/// The work done by one successful operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Done {
-    /// Its kind.
+    /// Name of the operation type, such as `PUT`.
     pub operation: &'static str,
-    /// Keys touched.
+    /// Number of keys processed.
     pub items: u64,
-    /// Bytes of content moved.
+    /// Number of data bytes transferred.
     pub bytes: u64,
 }
 
-/// What came of one step.
+/// The outcome of one call to [`Worker::step`].
 pub enum Step {
-    /// An operation succeeded.
+    /// The operation succeeded.
     Done(Done),
-    /// An operation of this kind failed.
+    /// An operation of the named type failed.
     Failed(&'static str, anyhow::Error),
-    /// There is nothing left to do.
+    /// The worker has no work left and stops.
     Over,
 }
 
-/// Does operations one after the other.
+/// A task of a load generator, which runs one operation at a time.
 pub trait Worker: Send + 'static {
-    /// Does the `n`th operation of the run, counted over all workers.
+    /// Runs operation number `n`. Operations are numbered across all workers of the run.
     fn step(&mut self, n: u64) -> impl Future<Output = Step> + Send;
 
-    /// Puts away what it has left, after the last one.
+    /// Releases the worker's resources, such as an open file, after its last operation.
     fn end(self) -> impl Future<Output = anyhow::Result<()>> + Send
     where
         Self: Sized,
@@ -79,25 +79,25 @@ pub trait Worker: Send + 'static {
     }
 }
 
-/// What is known about one kind of operation.
+/// Statistics for one operation type.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Totals {
-    /// Latencies of those that succeeded.
+    /// Latencies of the successful operations.
     pub latencies: Histogram,
-    /// Those that failed.
+    /// Number of failed operations.
     pub errors: u64,
-    /// Keys touched.
+    /// Number of keys processed.
     pub items: u64,
-    /// Bytes of content moved.
+    /// Number of data bytes transferred.
     pub bytes: u64,
-    /// Sum of the rates at which single operations moved theirs, MiB/s,
+    /// Sum of the transfer rates of the individual operations, in MiB/s.
     pub rates: f64,
-    /// and of the squares of these.
+    /// Sum of the squares of those rates, used to compute their standard deviation.
     pub squared_rates: f64,
 }
 
 impl Totals {
-    /// Counts an operation that succeeded.
+    /// Records a successful operation.
     pub fn add(&mut self, latency: Duration, items: u64, bytes: u64) {
         self.latencies.record(latency);
         self.items += items;
@@ -107,7 +107,7 @@ impl Totals {
         self.squared_rates += rate * rate;
     }
 
-    /// Adds what others counted.
+    /// Adds the statistics of `other` to these statistics.
     pub fn merge(&mut self, other: &Self) {
         self.latencies.add(&other.latencies);
         self.errors += other.errors;
@@ -118,28 +118,29 @@ impl Totals {
     }
 }
 
-/// What a run measured.
+/// The raw measurements of a run.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Measured {
-    /// How long it ran.
+    /// Duration of the run.
     pub elapsed: Duration,
-    /// By kind of operation.
+    /// Statistics by operation type.
     pub operations: BTreeMap<&'static str, Totals>,
-    /// The first errors.
+    /// Messages of the first few errors.
     pub messages: Vec<String>,
-    /// What each watched process used in the run; its memory at the end.
+    /// Role and usage of each monitored process: its CPU time during the run, and its memory at the end.
     pub processes: Vec<(String, Usage)>,
-    /// What the load generator itself used.
+    /// Resource usage of the load generator itself.
     pub own: Usage,
 }
 
 impl Measured {
-    /// Operations that failed.
+    /// Returns the number of failed operations.
     pub fn errors(&self) -> u64 {
         self.operations.values().map(|totals| totals.errors).sum()
     }
 }
 
+/// The statistics collected by one worker, or merged from several workers.
 #[derive(Default)]
 struct Tally {
     operations: BTreeMap<&'static str, Totals>,
@@ -171,10 +172,11 @@ impl Tally {
     }
 }
 
-/// Runs a worker per thread until the load is done. `progress` is told how many operations began.
+/// Runs `load.threads` workers concurrently until the run ends. Calls `progress` with the number of operations started
+/// so far.
 ///
 /// # Errors
-/// A watched process is gone.
+/// Fails if a monitored process has exited.
 pub async fn drive<W: Worker>(
     load: &Load,
     workers: impl Iterator<Item = W>,
@@ -216,6 +218,7 @@ fn watch(processes: &[Process]) -> anyhow::Result<Vec<Usage>> {
     processes.iter().map(|process| cpu::usage(process.pid)).collect()
 }
 
+/// The stop conditions and counters that all workers of a run share.
 struct Run<P> {
     end: Option<Instant>,
     number: u64,
@@ -247,7 +250,7 @@ impl<P: Fn(u64) + Send + Sync + 'static> Run<P> {
         tally
     }
 
-    /// The number of the next operation, where there is to be one.
+    /// Claims the number of the next operation, or returns `None` if the run has ended.
     fn take(&self) -> Option<u64> {
         if self.errors.load(Ordering::Relaxed) >= self.errors_max.max(1) {
             return None;

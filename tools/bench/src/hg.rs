@@ -1,4 +1,4 @@
-//! `ozone freon hg`: files that grow by one write and one sync after the other, as write-ahead logs do.
+//! `ozone freon hg`: appends records to files and syncs after each record, like a write-ahead log.
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
@@ -9,6 +9,7 @@ use crate::drive::{Done, Load, Step, Worker, drive};
 use crate::ockg::TIMEOUT;
 use crate::{KeySpace, Report};
 
+/// A worker that writes and syncs one record per operation, all to the same file.
 struct Logger {
     client: Client,
     bucket: BucketInfo,
@@ -19,10 +20,11 @@ struct Logger {
     file: Option<FileWriter>,
 }
 
-/// Has each thread write a file of its own, numbered from 0, in records of the size of `keys`. With `append` the files are there and grow.
+/// Runs the load. Each worker writes its own file, numbered from 0, in records of `keys.size` bytes. If `append` is
+/// set, the files must already exist and the workers append to them.
 ///
 /// # Errors
-/// A watched process is gone. Operations that fail are counted, not returned.
+/// Fails if a monitored process has exited. Failed operations are counted in the report instead.
 pub async fn run(
     client: &Client,
     bucket: &BucketInfo,
@@ -70,7 +72,7 @@ impl Worker for Logger {
 
     async fn end(self) -> Result<()> {
         match self.file {
-            Some(file) => file.close().await.context("a file was not closed"),
+            Some(file) => file.close().await.context("failed to close the file"),
             None => Ok(()),
         }
     }

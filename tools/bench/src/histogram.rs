@@ -1,7 +1,8 @@
-//! Counts of latencies in buckets that are narrow where values are small.
+//! A latency histogram whose bucket width grows with the value.
 //!
 //! The buckets are those of an HDR histogram with two significant digits, so a percentile is at most 0.8 % too high.
-//! The mean and the maximum are exact. The size is fixed at about 32 KiB, and two histograms add up without loss.
+//! The mean and the maximum are exact. The size is fixed at about 32 KiB, and merging two histograms loses no
+//! precision.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ const SIGNIFICANT_DIGITS: u8 = 2;
 /// Latencies above this value (38 hours) share the last bucket.
 const TRACKED_MAX_US: u64 = (1 << 37) - 1;
 
-/// Latencies, in microseconds.
+/// A histogram of latencies in microseconds.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Histogram {
     buckets: hdrhistogram::Histogram<u64>,
@@ -26,7 +27,7 @@ impl Default for Histogram {
 }
 
 impl Histogram {
-    /// Counts one latency.
+    /// Records one latency.
     pub fn record(&mut self, latency: Duration) {
         let us = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         self.buckets.saturating_record(us);
@@ -34,29 +35,30 @@ impl Histogram {
         self.max_us = self.max_us.max(us);
     }
 
-    /// Adds what another one counted.
+    /// Adds all latencies recorded in `other` to this histogram.
     pub fn add(&mut self, other: &Self) {
         self.buckets.add(&other.buckets).expect("all histograms have the same bounds");
         self.sum_us = self.sum_us.saturating_add(other.sum_us);
         self.max_us = self.max_us.max(other.max_us);
     }
 
-    /// How many were counted.
+    /// Returns the number of recorded latencies.
     pub fn count(&self) -> u64 {
         self.buckets.len()
     }
 
-    /// The longest.
+    /// Returns the maximum latency.
     pub fn max_us(&self) -> u64 {
         self.max_us
     }
 
-    /// The arithmetic mean; 0 where nothing was counted.
+    /// Returns the mean latency, or 0 if the histogram is empty.
     pub fn mean_us(&self) -> f64 {
         if self.buckets.is_empty() { 0.0 } else { self.sum_us as f64 / self.count() as f64 }
     }
 
-    /// The least latency that `share` (0 to 1) of all do not exceed, up to the width of a bucket; 0 where nothing was counted.
+    /// Returns the latency at `quantile` (0 to 1), rounded up to the bucket's upper bound but never above the maximum.
+    /// Returns 0 if the histogram is empty.
     pub fn quantile_us(&self, share: f64) -> u64 {
         // For exactly 0, the library returns the lower bound of the bucket instead of the upper bound.
         self.buckets.value_at_quantile(share.max(f64::MIN_POSITIVE)).min(self.max_us)
@@ -99,7 +101,7 @@ mod tests {
         let nothing = Histogram::default();
         assert_eq!((nothing.quantile_us(0.5), nothing.mean_us()), (0, 0.0));
         let one = of(&[70_001]);
-        assert_eq!(one.quantile_us(0.5), 70_001, "never more than the longest");
+        assert_eq!(one.quantile_us(0.5), 70_001, "a quantile must not exceed the maximum");
     }
 
     #[test]

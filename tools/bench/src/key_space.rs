@@ -1,4 +1,4 @@
-//! The keys that a run works on: numbered, with contents that follow from their names.
+//! The numbered keys that a run reads or writes. Their contents are derived from their names.
 
 use bytes::Bytes;
 use clap::Args;
@@ -6,27 +6,27 @@ use ozone_common::config::ByteSize;
 
 use crate::content::Contents;
 
-/// Which keys.
+/// Options that define the names, size and contents of the keys.
 #[derive(Args, Clone, Debug)]
 pub struct KeySpace {
-    /// What the keys' names begin with
+    /// Start key names with this prefix
     #[arg(short, long, default_value = "freon")]
     pub prefix: String,
-    /// Bytes of each key
+    /// Set the size of each key
     #[arg(short, long, default_value = "10KiB")]
     pub size: ByteSize,
-    /// Contents follow from this number and the keys' names
+    /// Derive each key's content from this seed and the key's name
     #[arg(long, default_value_t = 1, value_name = "NUMBER")]
     pub seed: u64,
 }
 
 impl KeySpace {
-    /// The name of the `n`th key. Names sort as their numbers do.
+    /// Returns the name of key number `n`. Names sort in numeric order.
     pub fn name(&self, n: u64) -> Bytes {
         format!("{}/{n:010}", self.prefix).into()
     }
 
-    /// What they hold.
+    /// Returns the generator for the contents of these keys.
     pub fn contents(&self) -> Contents {
         Contents::new(self.seed)
     }

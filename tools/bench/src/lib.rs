@@ -1,12 +1,14 @@
-//! Load generators, `ozone freon`: keys written and validated through the client library, and S3 requests over HTTP.
+//! The load generators of `ozone freon`. They write and validate keys through the client library, and send S3 requests
+//! over HTTP.
 //!
 //! ```text
 //!   ockg, ockv, dfsio, hg ── ozone-client ──▶ OM, datanodes
 //!   ommg ── ozone-client ──▶ OM
-//!   s3kg ── own signed HTTP ──▶ S3 gateway
-//!        └ each is a Worker; `drive` runs many of them, `Report` says what came out
+//!   s3kg ── signed HTTP requests ──▶ S3 gateway
+//!        └ each implements `Worker`; `run_workers` runs the workers, and `Report` summarizes the results
 //! ```
-//! What a key holds follows from its name ([`content`]), so that any later run can tell whether it reads what was written.
+//! A key's content is derived from its name and a seed (see [`content`]), so any later run can validate the data that
+//! it reads.
 
 pub mod content;
 pub mod cpu;

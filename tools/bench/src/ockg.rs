@@ -10,7 +10,7 @@ use crate::content::Contents;
 use crate::drive::{Done, Load, Measured, Step, Worker, drive};
 use crate::{KeySpace, Report};
 
-/// What one operation may take.
+/// Timeout for one operation.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Writer {
@@ -20,10 +20,10 @@ struct Writer {
     contents: Contents,
 }
 
-/// Writes keys into `bucket`.
+/// Writes keys to `bucket`.
 ///
 /// # Errors
-/// A watched process is gone. Keys that fail are counted, not returned.
+/// Fails if a monitored process has exited. Failed writes are counted in the report instead.
 pub async fn run(
     client: &Client,
     bucket: &BucketInfo,
@@ -35,6 +35,7 @@ pub async fn run(
     Ok(Report::new("ockg", load, keys.size.get(), &measured))
 }
 
+/// Writes keys like [`run`], but returns the raw measurements.
 pub(crate) async fn measure(
     client: &Client,
     bucket: &BucketInfo,

@@ -1,4 +1,4 @@
-//! `ozone freon ockv`: reads the keys that `ockg` wrote and compares every byte.
+//! `ozone freon ockv`: reads the keys that `ockg` wrote and validates every byte.
 
 use anyhow::{Result, bail};
 use ozone_client::proto::om::v1::{self as om, BucketAddress};
@@ -14,14 +14,14 @@ struct Validator {
     bucket: BucketAddress,
     keys: KeySpace,
     contents: Contents,
-    /// Keys there are; a run by time begins anew after the last.
+    /// Number of existing keys. A run with `--duration` wraps around to the first key after the last one.
     count: u64,
 }
 
-/// Reads keys of `bucket`: each once, or round and round for a time.
+/// Reads and validates keys in `bucket`. Reads each key once, or repeatedly if `load.duration` is set.
 ///
 /// # Errors
-/// A watched process is gone. Keys that fail or differ are counted, not returned.
+/// Fails if a monitored process has exited. Failed reads and content mismatches are counted in the report instead.
 pub async fn run(
     client: &Client,
     bucket: &BucketAddress,
@@ -33,6 +33,7 @@ pub async fn run(
     Ok(Report::new("ockv", load, keys.size.get(), &measured))
 }
 
+/// Validates keys like [`run`], but returns the raw measurements.
 pub(crate) async fn measure(
     client: &Client,
     bucket: &BucketAddress,
@@ -65,18 +66,18 @@ impl Validator {
         let length = found.info.as_ref().map_or(0, |info| info.length);
         let name = String::from_utf8_lossy(&key);
         if length != size {
-            bail!("{name} has {length} bytes, not {size}");
+            bail!("size mismatch in key {name}: expected {size} bytes, found {length}");
         }
         let mut reader = self.client.reader(&ctx, &self.bucket, &found, 0..length)?;
         let mut offset = 0;
         while let Some(bytes) = reader.next().await? {
             if !self.contents.matches(&key, offset, &bytes) {
-                bail!("{name}: not what was written, in the {} bytes from {offset} on", bytes.len());
+                bail!("content mismatch in key {name}, within the {} bytes at offset {offset}", bytes.len());
             }
             offset += bytes.len() as u64;
         }
         if offset != length {
-            bail!("{name} ended after {offset} of {length} bytes");
+            bail!("short read of key {name}: received {offset} of {length} bytes");
         }
         Ok(())
     }

@@ -1,25 +1,25 @@
-//! The names that loads of the key-space manager work on: as long as those of a data lake, and known by number.
+//! Numbered key names for OM benchmarks, padded to a length that is typical of a data lake.
 
 use std::fmt::Write;
 
 use bytes::Bytes;
 use clap::Args;
 
-/// LIMIT: bytes of a name; the OM takes no more.
+/// LIMIT: Maximum length of a key name in bytes. The OM rejects longer names.
 const NAME_LENGTH_MAX: i64 = 1024;
 
-/// Which names.
+/// Options that define the key names.
 #[derive(Args, Clone, Debug)]
 pub struct OmKeys {
-    /// What the keys' names begin with
+    /// Start key names with this prefix
     #[arg(short, long, default_value = "freon")]
     pub prefix: String,
-    /// Characters of a name
+    /// Pad key names to this many characters
     #[arg(long, default_value_t = 40, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(16..=NAME_LENGTH_MAX))]
     pub name_length: u32,
 }
 
-/// Scatters numbers: a bijection (the finisher of SplitMix64).
+/// Maps `n` to a pseudorandom number with the SplitMix64 finalizer, which is a bijection.
 pub(crate) const fn scatter(n: u64) -> u64 {
     let n = (n ^ (n >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let n = (n ^ (n >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -27,13 +27,13 @@ pub(crate) const fn scatter(n: u64) -> u64 {
 }
 
 impl OmKeys {
-    /// The name of the `n`th key. Names sort as their numbers do; what follows the number is as good as random, so that they do not compress
-    /// better than real ones.
+    /// Returns the name of key number `n`. Names sort in numeric order. The padding after the number is pseudorandom,
+    /// so that the names do not compress better than real ones.
     pub fn name(&self, n: u64) -> Bytes {
         let length = self.name_length as usize;
         let mut name = String::with_capacity(length + 16);
         let mut add = |text: std::fmt::Arguments<'_>| {
-            name.write_fmt(text).expect("writing to a String does not fail");
+            name.write_fmt(text).expect("writing to a String cannot fail");
             name.len()
         };
         let number_end = add(format_args!("{}/{n:010}", self.prefix));
@@ -60,6 +60,6 @@ mod tests {
             assert!(names.is_sorted() && names.iter().zip(&names[1..]).all(|(a, b)| a < b), "{names:?}");
         }
         let long = OmKeys { prefix: "a-long-prefix".into(), name_length: 16 };
-        assert_eq!(&long.name(7)[..], b"a-long-prefix/0000000007", "the number is never cut off");
+        assert_eq!(&long.name(7)[..], b"a-long-prefix/0000000007", "the number must not be truncated");
     }
 }

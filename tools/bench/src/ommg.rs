@@ -1,4 +1,4 @@
-//! `ozone freon ommg`: operations on names alone, by RPC against the key-space manager. No datanode is asked for anything.
+//! `ozone freon ommg`: sends metadata-only operations to the OM by RPC. It does not contact any datanode.
 
 use std::sync::Arc;
 
@@ -16,43 +16,43 @@ use crate::ockg::TIMEOUT;
 use crate::om_keys::scatter;
 use crate::{OmKeys, Report};
 
-/// Bytes that a created key claims to have.
+/// Length in bytes that is recorded for each created key. No data is written.
 const LENGTH: u64 = 4096;
 
-/// Block ids taken at a time: the most of a grant.
+/// Number of block IDs requested at a time, which is the maximum for one grant.
 const GRANT_BLOCKS: u32 = 1024;
 
-/// What is done.
+/// The metadata operation to benchmark.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum Operation {
-    /// Commit keys of one block each; nothing is written to the blocks
+    /// Commit keys with one block each, without writing any data
     Create,
-    /// Look keys up at random, without their blocks' places
+    /// Look up random keys, without their block locations
     Stat,
-    /// Read pages of a listing from random places on
+    /// List pages of keys, each starting at a random key
     List,
-    /// Delete keys, in the order of their names
+    /// Delete keys in name order
     Delete,
 }
 
-/// What is done to which keys.
+/// Options that select the operation and its keys.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
-    /// What is done
+    /// Select the operation to run
     #[arg(short, long, value_enum, default_value = "create")]
     pub operation: Operation,
-    /// How many keys there are, for stat and list [default: the number of tests]
+    /// Choose from this many existing keys, for stat and list [default: the value of --number-of-tests]
     #[arg(short, long, value_name = "COUNT")]
     pub keys: Option<u64>,
-    /// The number of the first key, for create and delete
+    /// Start at this key number, for create and delete
     #[arg(long, default_value_t = 0, value_name = "NUMBER")]
     pub first: u64,
-    /// Keys in one request: of a page, or of a stat or delete of many
+    /// Process this many keys per request, for list, stat and delete
     #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub batch: u32,
 }
 
-/// Block ids of a grant, shared by all workers.
+/// The unused block IDs of the current grant, shared by all workers.
 #[derive(Default)]
 struct Blocks {
     grant: u64,
@@ -69,10 +69,10 @@ struct Caller {
     request_id: Arc<str>,
 }
 
-/// Does operations on `bucket`.
+/// Runs the selected operation on keys in `bucket`.
 ///
 /// # Errors
-/// A watched process is gone. Operations that fail are counted, not returned.
+/// Fails if a monitored process has exited. Failed operations are counted in the report instead.
 pub async fn run(
     client: &Client,
     bucket: &BucketInfo,
@@ -100,7 +100,7 @@ impl Caller {
         CallContext::new(self.request_id.clone(), None, TIMEOUT)
     }
 
-    /// The next block id, out of a new grant where the last is used up.
+    /// Returns an unused block and the ID of its grant. Acquires a new grant if the current one is exhausted.
     async fn block(&self) -> Result<(u64, Block)> {
         let mut blocks = self.blocks.lock().await;
         if let Some(block) = blocks.left.pop() {
@@ -121,7 +121,7 @@ impl Caller {
         }
         match blocks.left.pop() {
             Some(block) => Ok((blocks.grant, block)),
-            None => bail!("the OM granted no blocks"),
+            None => bail!("failed to allocate a block: the OM returned an empty grant"),
         }
     }
 
@@ -147,7 +147,8 @@ impl Caller {
         Ok(1)
     }
 
-    /// The name of some key. Each run has other ones, so that none finds in memory what the last one read.
+    /// Returns the name of a pseudorandom existing key. The sequence depends on the process ID, so that a run does not
+    /// benefit from keys that the previous run left in the cache.
     fn anywhere(&self, n: u64) -> Bytes {
         let run = scatter(u64::from(std::process::id()));
         self.names.name(scatter(run.wrapping_add(n)) % self.keys)
@@ -166,7 +167,7 @@ impl Caller {
         let found = self.client.stat_keys(&self.context(), request).await?;
         match found.keys.iter().filter(|found| found.info.is_some()).count() as u64 {
             count if count == batch => Ok(count),
-            count => bail!("{count} of {batch} keys are there"),
+            count => bail!("found only {count} of the {batch} requested keys"),
         }
     }
 
@@ -196,7 +197,7 @@ impl Caller {
         let deleted = self.client.delete_keys(&self.context(), request).await?;
         match deleted.errors.iter().find(|error| error.code != 0) {
             None => Ok(batch),
-            Some(error) => bail!("{}", error.message),
+            Some(error) => bail!("failed to delete a key of the batch: {}", error.message),
         }
     }
 }

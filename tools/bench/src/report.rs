@@ -1,4 +1,4 @@
-//! What a run says about itself, for people and for programs.
+//! The results of a run, formatted as text or JSON.
 
 use std::fmt::Write;
 
@@ -6,89 +6,89 @@ use serde::Serialize;
 
 use crate::drive::{Load, Measured, Totals};
 
-/// A run and its figures. JSON has these names.
+/// The parameters and results of a run. The JSON output uses these field names in camel case.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Report {
-    /// `ockg`, `ockv`, `ommg` or `s3kg`.
+    /// Name of the load generator: `ockg`, `ockv`, `ommg`, `hg` or `s3kg`.
     pub test: &'static str,
-    /// Operations at the same time.
+    /// Number of concurrent operations.
     pub threads: u32,
-    /// Bytes of a key.
+    /// Size of each key in bytes.
     pub size: u64,
-    /// How long it ran.
+    /// Duration of the run in seconds.
     pub seconds: f64,
-    /// By kind of operation, then `ALL` where there are several.
+    /// Results by operation type, followed by an `ALL` entry if there are several types.
     pub operations: Vec<Operation>,
-    /// Operations that failed.
+    /// Number of failed operations.
     pub errors: u64,
-    /// The first messages of those.
+    /// Messages of the first few errors.
     pub first_errors: Vec<String>,
-    /// What the cluster's processes used, then `total` where there are several.
+    /// Resource usage of each monitored process, followed by a `total` entry if there are several processes.
     pub processes: Vec<ProcessUsage>,
-    /// CPU seconds of the load generator itself.
+    /// CPU seconds used by the load generator itself.
     pub load_cpu_seconds: f64,
 }
 
-/// Figures of one kind of operation.
+/// The results for one operation type.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Operation {
-    /// Its kind.
+    /// Name of the operation type.
     pub name: String,
-    /// How many succeeded.
+    /// Number of successful operations.
     pub count: u64,
-    /// How many failed.
+    /// Number of failed operations.
     pub errors: u64,
-    /// Keys touched.
+    /// Number of keys processed.
     pub items: u64,
-    /// Successes a second.
+    /// Successful operations per second.
     pub per_second: f64,
-    /// Keys touched a second.
+    /// Keys processed per second.
     pub items_per_second: f64,
-    /// Content a second.
+    /// Data throughput in MiB/s.
     pub mib_per_second: f64,
-    /// Latencies, milliseconds.
+    /// Latency of the successful operations in milliseconds.
     pub latency_ms: Latency,
 }
 
-/// Latencies, milliseconds.
+/// A summary of latencies in milliseconds.
 #[derive(Clone, Debug, Serialize)]
 pub struct Latency {
     /// Arithmetic mean.
     pub mean: f64,
     /// Median.
     pub p50: f64,
-    /// Exceeded by one in twenty.
+    /// 95th percentile.
     pub p95: f64,
-    /// Exceeded by one in a hundred.
+    /// 99th percentile.
     pub p99: f64,
-    /// The longest.
+    /// Maximum.
     pub max: f64,
 }
 
-/// What a process used in the run.
+/// The resource usage of one process during a run.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ProcessUsage {
-    /// Its role.
+    /// Name of the process's role.
     pub role: String,
-    /// User and system time.
+    /// User and system CPU time in seconds.
     pub cpu_seconds: f64,
-    /// The same for one operation that succeeded, microseconds.
+    /// CPU time per successful operation, in microseconds.
     pub cpu_us_per_operation: f64,
-    /// The same for one key touched, microseconds.
+    /// CPU time per processed key, in microseconds.
     pub cpu_us_per_item: f64,
-    /// The same for one GiB of content moved, seconds; 0 where none was.
+    /// CPU seconds per GiB of data transferred, or 0 if no data was transferred.
     pub cpu_seconds_per_gib: f64,
-    /// Resident at the end, bytes.
+    /// Resident memory at the end of the run, in bytes.
     pub resident: u64,
-    /// Resident at most since it began, bytes.
+    /// Peak resident memory since the process started, in bytes.
     pub resident_peak: u64,
 }
 
 impl Report {
-    /// Makes figures of what was measured.
+    /// Computes the report from the raw measurements of a run.
     pub fn new(test: &'static str, load: &Load, size: u64, measured: &Measured) -> Self {
         let seconds = measured.elapsed.as_secs_f64().max(1e-9);
         let mut operations: Vec<_> =
@@ -133,12 +133,12 @@ impl Report {
         }
     }
 
-    /// The figures for people.
+    /// Formats the report as text tables. `scripts/bench-om.sh` parses this output.
     pub fn text(&self) -> String {
         let Self { test, threads, size, seconds, .. } = self;
-        let mut text = format!("{test}: {threads} threads, {size} bytes a key, {seconds:.2} s\n\n");
+        let mut text = format!("{test}: {threads} threads, {size} bytes per key, {seconds:.2} s\n\n");
         let mut line = |arguments: std::fmt::Arguments<'_>| {
-            text.write_fmt(arguments).expect("writing to a String does not fail");
+            text.write_fmt(arguments).expect("writing to a String cannot fail");
             text.push('\n');
         };
         line(format_args!(
@@ -243,7 +243,7 @@ mod tests {
             assert!(text.contains(part), "{part}: {text}");
         }
         let json = serde_json::to_value(&report).unwrap();
-        assert_eq!(json["operations"][0]["latencyMs"]["p50"], 2.015, "a bucket's upper end");
+        assert_eq!(json["operations"][0]["latencyMs"]["p50"], 2.015, "expected the upper bound of the bucket");
     }
 
     #[test]

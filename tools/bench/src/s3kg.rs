@@ -1,8 +1,9 @@
-//! `ozone freon s3kg`: S3 requests in any mix, signed, over HTTP.
+//! `ozone freon s3kg`: sends a configurable mix of signed S3 requests over HTTP.
 //!
-//! Keys are numbered. Those below [`Options::keys`] are there already; PUT goes on behind them. GET and HEAD draw among those that
-//! are there, DELETE takes them one after the other from the first. Where a mix both reads and deletes, deletes have the lower
-//! half and reads the upper one, so that no read misses.
+//! Keys are numbered. Keys below [`Options::keys`] must already exist, and PUT creates new keys from that number on.
+//! GET and HEAD choose existing keys at random, and DELETE removes existing keys in order from the first. If a mix
+//! contains both reads and deletes, deletes use the lower half of the keys and reads use the upper half, so that no
+//! read requests a deleted key.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,39 +24,40 @@ use crate::drive::{Done, Load, Step, Worker, drive};
 use crate::s3::{Account, Connection, Endpoint, Request};
 use crate::{KeySpace, Report};
 
-/// What is asked of the gateway.
+/// Options that select the gateway, the credentials and the requests to send.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
-    /// Where the gateway is
+    /// Send requests to the S3 gateway at this URL
     #[arg(short, long, env = "OZONE_S3_ENDPOINT", default_value = "http://127.0.0.1:9878", value_name = "URL")]
     pub endpoint: String,
-    /// The bucket; made where it is absent
+    /// Use this bucket, and create it if it does not exist
     #[arg(short, long, default_value = "freon")]
     pub bucket: String,
-    /// What to do: one of put, get, head, delete, delete-many, list, or several with their shares, as in `get=45,head=30,put=25`
+    /// Send this request type (put, get, head, delete, delete-many or list), or a weighted mix such as
+    /// `get=45,head=30,put=25`
     #[arg(short, long, default_value = "put", value_name = "MIX", value_parser = Mix::parse)]
     pub mix: Mix,
-    /// Keys of this prefix that are there already, numbered from 0
+    /// Assume that this many keys with the prefix already exist, numbered from 0
     #[arg(short, long, default_value_t = 0, value_name = "COUNT")]
     pub keys: u64,
-    /// Compare the bytes of every GET, not only their number
+    /// Validate the content of every GET response, not only its length
     #[arg(long)]
     pub validate: bool,
-    /// Send bodies without their hash in the signature
+    /// Do not include the hash of the request body in the signature
     #[arg(long)]
     pub unsigned_payload: bool,
-    /// Access key
+    /// Sign requests with this access key
     #[arg(long, env = "AWS_ACCESS_KEY_ID", value_name = "KEY")]
     pub access_key: String,
-    /// Secret key
+    /// Sign requests with this secret key
     #[arg(long, env = "AWS_SECRET_ACCESS_KEY", hide_env_values = true, value_name = "KEY")]
     pub secret_key: String,
-    /// Region that requests are signed for
+    /// Sign requests for this region
     #[arg(long, env = "AWS_REGION", default_value = "us-east-1")]
     pub region: String,
 }
 
-/// Kinds of requests.
+/// A type of S3 request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
     Put,
@@ -66,6 +68,7 @@ enum Kind {
     List,
 }
 
+/// The name in `--mix`, the name in reports, and the variant of each request type.
 const KINDS: [(&str, &str, Kind); 6] = [
     ("put", "PUT", Kind::Put),
     ("get", "GET", Kind::Get),
@@ -87,33 +90,36 @@ impl Kind {
     }
 }
 
-/// Kinds of requests and their shares.
+/// A weighted mix of request types.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Mix(Vec<(Kind, u32)>);
 
 impl Mix {
-    /// Reads `put` or `get=45,head=30,put=25`.
+    /// Parses a mix such as `put` or `get=45,head=30,put=25`.
     ///
     /// # Errors
-    /// A word that is no kind, a share that is no number, or no share at all.
+    /// Fails if a request type is unknown, a weight is not an integer from 0 to 1,000,000, or all weights are 0.
     pub fn parse(text: &str) -> Result<Self> {
         let mut shares = Vec::new();
         for word in text.split(',') {
             let (name, share) = word.split_once('=').unwrap_or((word, "1"));
             let known = KINDS.iter().find(|(known, _, _)| *known == name.trim());
             let (_, _, kind) = known.with_context(|| {
-                format!("`{name}` is no request; there are {}", KINDS.map(|(known, _, _)| known).join(", "))
+                format!(
+                    "unknown request type `{name}`; expected one of: {}",
+                    KINDS.map(|(known, _, _)| known).join(", ")
+                )
             })?;
             let share: u32 = share
                 .trim()
                 .parse()
                 .ok()
                 .filter(|share| *share <= 1_000_000)
-                .with_context(|| format!("`{word}`: a share is a number"))?;
+                .with_context(|| format!("invalid weight in `{word}`: expected an integer from 0 to 1000000"))?;
             shares.push((*kind, share));
         }
         if shares.iter().all(|(_, share)| *share == 0) {
-            bail!("`{text}`: at least one share must be more than 0");
+            bail!("invalid mix `{text}`: at least one weight must be greater than 0");
         }
         Ok(Self(shares))
     }
@@ -131,22 +137,22 @@ impl Mix {
                 None => return *kind,
             }
         }
-        unreachable!("what is drawn is below the sum of the shares")
+        unreachable!("the random number is less than the sum of the weights")
     }
 }
 
-/// What all workers share.
+/// The state that all workers share.
 struct Shared {
     options: Options,
     keys: KeySpace,
     contents: Contents,
-    /// The next key to write,
+    /// Number of the next key to write.
     put: AtomicU64,
-    /// the next to delete,
+    /// Number of the next key to delete.
     delete: AtomicU64,
-    /// up to here.
+    /// Exclusive upper bound of the key numbers to delete.
     delete_end: u64,
-    /// Reads draw from here up to `options.keys`.
+    /// Reads choose a random key number in `read_start..options.keys`.
     read_begin: u64,
 }
 
@@ -154,14 +160,15 @@ struct Requester {
     shared: Arc<Shared>,
     connection: Connection,
     rng: StdRng,
-    /// Where this worker's listing goes on.
+    /// Continuation token for this worker's next list request.
     token: Option<String>,
 }
 
-/// Makes the bucket where it is absent, and then the load.
+/// Creates the bucket if it does not exist, and then runs the load.
 ///
 /// # Errors
-/// Options that do not fit each other; no gateway; a watched process is gone. Requests that fail are counted, not returned.
+/// Fails if the options are inconsistent, the bucket cannot be created, or a monitored process has exited. Failed
+/// requests are counted in the report instead.
 pub async fn run(
     load: &Load,
     keys: &KeySpace,
@@ -170,7 +177,7 @@ pub async fn run(
 ) -> Result<Report> {
     let mix = &options.mix;
     if options.keys == 0 && mix.any(|kind| kind.reads() || kind.deletes()) {
-        bail!("say with --keys how many keys of the prefix are there already");
+        bail!("a mix with reads or deletes requires --keys, the number of existing keys with the prefix");
     }
     let half = if mix.any(Kind::reads) { options.keys / 2 } else { options.keys };
     let delete_end = if mix.any(Kind::deletes) { half } else { 0 };
@@ -205,7 +212,7 @@ async fn make_bucket(connection: &mut Connection, bucket: &str) -> Result<()> {
     let request =
         Request { method: Method::PUT, bucket, key: b"", query: &[], headers: &[], body: std::iter::empty().collect() };
     let answer = connection.send(request, &[StatusCode::OK, StatusCode::CONFLICT]).await;
-    answer.with_context(|| format!("cannot make the bucket {bucket}"))?.drain().await
+    answer.with_context(|| format!("failed to create bucket {bucket}"))?.drain().await
 }
 
 impl Requester {
@@ -213,7 +220,7 @@ impl Requester {
         Request { method, bucket, key, query: &[], headers: &[], body: std::iter::empty().collect() }
     }
 
-    /// Does one request; `None` where there is nothing left to do.
+    /// Sends one request of type `kind`. Returns `None` if no keys are left to delete.
     async fn perform(&mut self, kind: Kind) -> Result<Option<Done>> {
         let shared = self.shared.clone();
         let (bucket, size) = (shared.options.bucket.as_str(), shared.keys.size.get());
@@ -236,7 +243,11 @@ impl Requester {
                 let request = self.request(Method::HEAD, bucket, &key);
                 let answer = self.connection.send(request, &[StatusCode::OK]).await?;
                 if answer.length != Some(size) {
-                    bail!("{} has {:?} bytes, not {size}", String::from_utf8_lossy(&key), answer.length);
+                    bail!(
+                        "size mismatch in key {}: expected {size} bytes, found {:?}",
+                        String::from_utf8_lossy(&key),
+                        answer.length
+                    );
                 }
                 answer.drain().await?;
                 done(1, 0)
@@ -275,17 +286,17 @@ impl Requester {
         let mut answer = self.connection.send(request, &[StatusCode::OK]).await?;
         let mut offset = 0;
         let mut same = true;
-        // Read to its end in any case, so that the connection stays of use.
+        // Read the entire body even after a mismatch, so that the connection can be reused.
         while let Some(bytes) = answer.next().await? {
             same &= !shared.options.validate || shared.contents.matches(key, offset, &bytes);
             offset += bytes.len() as u64;
         }
         let size = shared.keys.size.get();
         if offset != size {
-            bail!("{} has {offset} bytes, not {size}", String::from_utf8_lossy(key));
+            bail!("size mismatch in key {}: expected {size} bytes, received {offset}", String::from_utf8_lossy(key));
         }
         if !same {
-            bail!("{}: not what was written", String::from_utf8_lossy(key));
+            bail!("content mismatch in key {}", String::from_utf8_lossy(key));
         }
         Ok(())
     }
@@ -309,12 +320,12 @@ impl Requester {
         };
         let answer = self.connection.send(request, &[StatusCode::OK]).await?.text().await?;
         if contains(&answer, b"<Error>") {
-            bail!("some keys were not deleted: {}", String::from_utf8_lossy(&answer[..answer.len().min(1000)]));
+            bail!("DeleteObjects failed for some keys: {}", String::from_utf8_lossy(&answer[..answer.len().min(1000)]));
         }
         Ok(())
     }
 
-    /// One page; after the last, from the beginning again.
+    /// Lists the next page and returns the number of keys in it. Restarts from the first page after the last one.
     async fn list(&mut self) -> Result<u64> {
         let shared = self.shared.clone();
         let max_keys = LIST_LIMIT_MAX.to_string();
@@ -326,10 +337,10 @@ impl Requester {
         }
         let request = Request { query: &query, ..self.request(Method::GET, &shared.options.bucket, b"") };
         let page = self.connection.send(request, &[StatusCode::OK]).await?.text().await?;
-        let text = std::str::from_utf8(&page).context("a listing that is not UTF-8")?;
+        let text = std::str::from_utf8(&page).context("the list response is not valid UTF-8")?;
         self.token = element(text, "NextContinuationToken").map(unescape_xml);
         if self.token.is_none() && element(text, "IsTruncated") == Some("true") {
-            bail!("a page that is not the last has no token");
+            bail!("the list response is truncated but has no continuation token");
         }
         Ok(text.matches("<Key>").count() as u64)
     }
@@ -346,7 +357,8 @@ impl Worker for Requester {
     }
 }
 
-/// The content of the first element of a name. Enough for an answer whose form is known.
+/// Returns the text of the first XML element called `name`. A substring search is sufficient because the response
+/// format is known.
 fn element<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     let begin = text.find(&format!("<{name}>"))? + name.len() + 2;
     let length = text[begin..].find(&format!("</{name}>"))?;
@@ -381,13 +393,16 @@ mod tests {
                 Kind::Get => drawn[0] += 1,
                 Kind::Head => drawn[1] += 1,
                 Kind::Put => drawn[2] += 1,
-                other => panic!("{other:?} has no share"),
+                other => panic!("sampled {other:?}, which has no weight"),
             }
         }
         assert!(drawn[0] > 4200 && drawn[1] > 2700 && drawn[2] > 2200, "{drawn:?}");
-        for (wrong, expected) in
-            [("post", "is no request"), ("put=x", "is a number"), ("put=0", "more than 0"), ("", "is no")]
-        {
+        for (wrong, expected) in [
+            ("post", "unknown request type"),
+            ("put=x", "invalid weight"),
+            ("put=0", "greater than 0"),
+            ("", "unknown request type"),
+        ] {
             let error = format!("{:#}", Mix::parse(wrong).unwrap_err());
             assert!(error.contains(expected), "{wrong}: {error}");
         }

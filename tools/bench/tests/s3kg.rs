@@ -1,4 +1,4 @@
-//! The S3 load generator against a gateway that holds a map, and against one that lies.
+//! Tests the S3 load generator against an in-memory fake gateway, which can also return corrupt data.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -20,7 +20,7 @@ use tokio::net::TcpListener;
 #[derive(Default)]
 struct Gateway {
     objects: Mutex<BTreeMap<String, Bytes>>,
-    /// Every object read is changed in its last byte.
+    /// If set, every GET response has a bit flipped in its last byte.
     lies: bool,
 }
 
@@ -85,12 +85,12 @@ impl Gateway {
                 }
                 respond(StatusCode::OK, Bytes::from_static(b"<DeleteResult></DeleteResult>"))
             }
-            (method, key) => panic!("{method} of `{key}`"),
+            (method, key) => panic!("unexpected {method} request for key `{key}`"),
         }
     }
 }
 
-/// Ten keys a page, whatever is asked for; the token is the last key.
+/// Returns a list page of up to ten keys, regardless of `max-keys`. The continuation token is the page's last key.
 fn page(objects: &BTreeMap<String, Bytes>, query: &str) -> String {
     let after =
         query.strip_prefix("continuation-token=").map(|rest| rest.split('&').next().unwrap().replace("%2F", "/"));
@@ -138,11 +138,12 @@ async fn every_kind_of_request_does_what_it_says() {
     let report = run(&endpoint, "get=1,head=1", 200, 100).await.unwrap();
     assert_eq!((report.errors, count(&report, "ALL").0), (0, 200), "{:?}", report.first_errors);
 
-    // Four workers, each from the beginning: at least 20 of 100 keys in two pages of ten.
+    // Each of the four workers starts listing at the first key, and every page contains ten keys.
     let report = run(&endpoint, "list", 40, 0).await.unwrap();
     assert_eq!((report.errors, count(&report, "LIST")), (0, (40, 400)), "{:?}", report.first_errors);
 
-    // Deletes have the lower half, reads the upper one: nothing is missed, and the run ends where nothing is left to delete.
+    // Deletes use the lower half of the keys and reads use the upper half, so no read fails. The run ends when no keys
+    // are left to delete.
     let report = run(&endpoint, "delete=9,get=1", 10_000, 100).await.unwrap();
     assert_eq!((report.errors, count(&report, "DELETE")), (0, (50, 50)), "{:?}", report.first_errors);
     assert_eq!(gateway.objects.lock().keys().next().unwrap(), "p/0000000050");
@@ -152,7 +153,7 @@ async fn every_kind_of_request_does_what_it_says() {
     assert!(gateway.objects.lock().is_empty());
 
     let report = run(&endpoint, "get", 10, 100).await.unwrap();
-    assert_eq!(report.errors, 10, "what is gone is an error");
+    assert_eq!(report.errors, 10, "reading a deleted key must count as an error");
     assert!(report.first_errors[0].contains("NoSuchKey"), "{:?}", report.first_errors);
     assert!(run(&endpoint, "get", 10, 0).await.unwrap_err().to_string().contains("--keys"));
 }
@@ -164,5 +165,5 @@ async fn a_wrong_byte_is_noticed() {
     assert_eq!(run(&endpoint, "put", 5, 0).await.unwrap().errors, 0);
     let report = run(&endpoint, "get", 7, 5).await.unwrap();
     assert_eq!(report.errors, 7);
-    assert!(report.first_errors[0].contains("not what was written"), "{:?}", report.first_errors);
+    assert!(report.first_errors[0].contains("content mismatch"), "{:?}", report.first_errors);
 }

@@ -10,8 +10,8 @@ fn main() -> ExitCode {
         Some("tidy") => tidy::run(),
         other => {
             eprintln!(
-                "xtask: {}there is `cargo xtask tidy`",
-                other.map(|t| format!("no task `{t}`; ")).unwrap_or_default()
+                "xtask: {}usage: cargo xtask tidy",
+                other.map(|t| format!("unknown task `{t}`; ")).unwrap_or_default()
             );
             return ExitCode::from(2);
         }

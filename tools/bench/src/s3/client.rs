@@ -1,4 +1,4 @@
-//! One connection to an S3 endpoint.
+//! An HTTP connection to an S3 endpoint.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -22,32 +22,33 @@ use tokio::time::timeout;
 use super::sign::{Signed, Signer, UNSIGNED, escape, sha256_hex};
 use crate::ockg::TIMEOUT;
 
-/// LIMIT: bytes kept of an answer that is looked at as a whole (a page of 1,000 keys has about 400 KiB).
+/// LIMIT: Maximum size in bytes of a response body that is buffered in memory. A list page of 1,000 keys is about 400
+/// KiB.
 const ANSWER_MAX: usize = 8 << 20;
-/// Bytes a second that a gateway takes in at least.
+/// Slowest expected upload rate in bytes per second, used to extend the timeout of large requests.
 const SLOWEST: u64 = 1 << 20;
-/// Bytes kept of an error's body.
+/// Maximum number of bytes of an error response to include in the error message.
 const ERROR_MAX: usize = 1000;
 
-/// Where the gateway is.
+/// The address of an S3 gateway.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
-    /// `host:port`.
+    /// The address as `host:port`.
     authority: Arc<str>,
 }
 
 impl Endpoint {
-    /// Takes `http://host:port`.
+    /// Parses `http://host:port`. The port defaults to 80.
     ///
     /// # Errors
-    /// Another scheme, a path, or no host.
+    /// Fails if the URL has a different scheme, has a path, or has no host.
     pub fn parse(text: &str) -> Result<Self> {
         let Some(rest) = text.strip_prefix("http://") else {
-            bail!("`{text}`: an endpoint such as http://127.0.0.1:9878 is wanted (TLS is not spoken here)");
+            bail!("invalid endpoint `{text}`: expected a URL such as http://127.0.0.1:9878 (TLS is not supported)");
         };
         let authority = rest.strip_suffix('/').unwrap_or(rest);
         if authority.is_empty() || authority.contains(['/', '?', '#', '@']) {
-            bail!("`{text}`: an endpoint such as http://127.0.0.1:9878 is wanted");
+            bail!("invalid endpoint `{text}`: expected only a host and port, such as http://127.0.0.1:9878");
         }
         let port = authority.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
         let authority = if port { authority.into() } else { format!("{authority}:80").into() };
@@ -55,37 +56,37 @@ impl Endpoint {
     }
 }
 
-/// Who signs.
+/// The credentials and options used to sign requests.
 #[derive(Clone, Debug)]
 pub struct Account {
-    /// The public half.
+    /// Access key ID.
     pub access_key: String,
-    /// The secret half.
+    /// Secret access key.
     pub secret_key: String,
-    /// For which region.
+    /// Region that requests are signed for.
     pub region: String,
-    /// Whether bodies are hashed and their hash signed.
+    /// Whether the signature includes the hash of the request body.
     pub sign_payload: bool,
 }
 
-/// A request.
+/// An S3 request, before it is signed.
 #[derive(Clone, Debug)]
 pub struct Request<'a> {
-    /// Its verb.
+    /// HTTP method.
     pub method: Method,
-    /// The bucket.
+    /// Bucket name.
     pub bucket: &'a str,
-    /// The key; empty for the bucket itself.
+    /// Object key, or empty for a request on the bucket itself.
     pub key: &'a [u8],
-    /// Names and values, in the order of names.
+    /// Query parameters as name-value pairs, sorted by name.
     pub query: &'a [(&'a str, &'a str)],
-    /// Further headers, names in lower case.
+    /// Additional headers, with lowercase names.
     pub headers: &'a [(&'a str, &'a str)],
-    /// The body.
+    /// Request body.
     pub body: Pieces,
 }
 
-/// A body in pieces, of known length.
+/// A request body of known length that consists of several buffers.
 #[derive(Clone, Debug, Default)]
 pub struct Pieces {
     pieces: VecDeque<Bytes>,
@@ -125,21 +126,22 @@ impl Body for Pieces {
     }
 }
 
-/// An answer whose status was asked for. Its body must be taken to its end before the next request.
+/// A response with one of the expected statuses. The caller must read the entire body before sending the next request
+/// on the connection.
 #[derive(Debug)]
 pub struct Answer {
-    /// Its status.
+    /// HTTP status code.
     pub status: StatusCode,
-    /// What `content-length` says.
+    /// Value of the `content-length` header, if present.
     pub length: Option<u64>,
     body: Incoming,
 }
 
 impl Answer {
-    /// The next bytes of the body.
+    /// Returns the next bytes of the body, or `None` at its end.
     ///
     /// # Errors
-    /// The connection broke.
+    /// Fails if the connection breaks or times out.
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
         while let Some(frame) = in_time(0, self.body.frame()).await? {
             if let Ok(data) = frame?.into_data() {
@@ -149,38 +151,41 @@ impl Answer {
         Ok(None)
     }
 
-    /// The whole body.
+    /// Reads the entire body into memory.
     ///
     /// # Errors
-    /// The connection broke; the body is too long to be looked at.
+    /// Fails if the connection breaks or times out, or if the body is too large to buffer.
     pub async fn text(mut self) -> Result<Bytes> {
         let mut whole = BytesMut::new();
         while let Some(bytes) = self.next().await? {
             if whole.len() + bytes.len() > ANSWER_MAX {
-                bail!("an answer of more than {ANSWER_MAX} bytes");
+                bail!("the response body exceeds the maximum of {ANSWER_MAX} bytes");
             }
             whole.extend_from_slice(&bytes);
         }
         Ok(whole.freeze())
     }
 
-    /// Reads the body and forgets it.
+    /// Reads and discards the rest of the body.
     ///
     /// # Errors
-    /// The connection broke.
+    /// Fails if the connection breaks or times out.
     pub async fn drain(mut self) -> Result<()> {
         while self.next().await?.is_some() {}
         Ok(())
     }
 }
 
-/// Waits for the gateway, which takes in `sent` bytes meanwhile. Every single wait is bounded, so that a load ends.
+/// Awaits `future` with a timeout that includes the time to upload `upload_bytes`. Every wait for the gateway has a
+/// timeout, so that a run always terminates.
 async fn in_time<T>(sent: u64, wait: impl Future<Output = T>) -> Result<T> {
     let limit = TIMEOUT + Duration::from_secs(sent / SLOWEST);
-    timeout(limit, wait).await.with_context(|| format!("nothing came from the gateway in {} s", limit.as_secs()))
+    timeout(limit, wait)
+        .await
+        .with_context(|| format!("timeout: no response from the gateway within {} s", limit.as_secs()))
 }
 
-/// A connection, made when it is needed and again after it broke.
+/// A connection to the gateway. It connects on first use and reconnects after a failure.
 pub struct Connection {
     endpoint: Endpoint,
     signer: Signer,
@@ -189,16 +194,17 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Makes one; nothing is sent.
+    /// Creates the connection without connecting yet.
     pub fn new(endpoint: &Endpoint, account: &Account) -> Self {
         let signer = Signer::new(&account.access_key, &account.secret_key, &account.region);
         Self { endpoint: endpoint.clone(), signer, sign_payload: account.sign_payload, sender: None }
     }
 
-    /// Sends a request and waits for the head of the answer, whose status must be one of `wanted`.
+    /// Sends a request and waits for the response headers.
     ///
     /// # Errors
-    /// The connection broke, or the status is another: the message has the answer's beginning.
+    /// Fails if the connection breaks or times out, or if the status is not one of `expected_statuses`. In the latter
+    /// case, the error includes the start of the response body.
     pub async fn send(&mut self, request: Request<'_>, wanted: &[StatusCode]) -> Result<Answer> {
         let request = self.build(request)?;
         let mut sender = match self.sender.take() {
@@ -208,7 +214,8 @@ impl Connection {
         let length = request.body().size_hint().lower();
         sender.ready().await.context("the gateway closed the connection")?;
         let response = in_time(length, sender.send_request(request)).await??;
-        // Kept from here on only: a request that failed may leave half an answer on the wire.
+        // Keep the connection only after a successful exchange, because a failed request may leave a partial response
+        // on it.
         self.sender = Some(sender);
         let (status, headers) = (response.status(), response.headers());
         let length = headers.get("content-length").and_then(|length| length.to_str().ok()?.parse().ok());
@@ -218,16 +225,17 @@ impl Connection {
         }
         let body = answer.text().await?;
         let beginning = String::from_utf8_lossy(&body[..body.len().min(ERROR_MAX)]).into_owned();
-        bail!("status {}: {beginning}", status.as_u16());
+        bail!("unexpected HTTP status {}: {beginning}", status.as_u16());
     }
 
     async fn connect(&self) -> Result<SendRequest<Pieces>> {
         let authority = &*self.endpoint.authority;
-        let stream =
-            in_time(0, TcpStream::connect(authority)).await?.with_context(|| format!("cannot reach {authority}"))?;
+        let stream = in_time(0, TcpStream::connect(authority))
+            .await?
+            .with_context(|| format!("failed to connect to {authority}"))?;
         stream.set_nodelay(true)?;
         let (sender, connection) = handshake(TokioIo::new(stream)).await?;
-        // Ends with the connection; what breaks it is told to the sender.
+        // This task ends when the connection closes. Connection errors are reported through `sender`.
         tokio::spawn(connection);
         Ok(sender)
     }

@@ -1,4 +1,5 @@
-//! A small S3 client for load: signed requests over HTTP/1.1, one connection per worker, nothing retried.
+//! A minimal S3 client for load generation. It sends signed HTTP/1.1 requests over one connection per worker, and never
+//! retries.
 
 mod client;
 pub(crate) mod sign;

@@ -1,4 +1,5 @@
-//! AWS signature version 4, as far as the load generator needs it ("Authenticating Requests: Using the Authorization Header").
+//! The subset of AWS Signature Version 4 that the load generators need. See "Authenticating Requests: Using the
+//! Authorization Header" in the S3 API reference.
 
 use std::fmt::Write;
 
@@ -6,10 +7,10 @@ use hyper::Method;
 use ozone_common::time::Utc;
 use ring::{digest, hmac};
 
-/// What stands for a body that is not hashed.
+/// The value that replaces the payload hash if the body is not signed.
 pub const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
 
-/// Signs requests of one user. The day's key is kept.
+/// Signs requests for one user, and caches the signing key for the current day.
 #[derive(Debug)]
 pub struct Signer {
     access_key: String,
@@ -19,22 +20,22 @@ pub struct Signer {
     day_key: hmac::Key,
 }
 
-/// What is signed.
+/// The parts of a request that the signature covers.
 #[derive(Clone, Copy)]
 pub struct Signed<'a> {
     pub method: &'a Method,
     pub host: &'a str,
-    /// Escaped, with the leading slash.
+    /// URI-encoded path, including the leading slash.
     pub path: &'a str,
-    /// Escaped and in the order of names.
+    /// URI-encoded query string, sorted by parameter name.
     pub query: &'a str,
-    /// SHA-256 of the body in hexadecimal, or [`UNSIGNED`].
+    /// Hex-encoded SHA-256 of the body, or [`UNSIGNED_PAYLOAD`].
     pub payload: &'a str,
-    /// Further headers, names in lower case: those of S3 must all be signed.
+    /// Additional headers, with lowercase names. S3 requires all `x-amz-*` headers to be signed.
     pub headers: &'a [(&'a str, &'a str)],
 }
 
-/// The headers that a signature adds.
+/// The values of the headers that signing adds to a request.
 pub struct Headers {
     pub date: String,
     pub authorization: String,
@@ -48,7 +49,7 @@ fn key(bytes: &[u8]) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, bytes)
 }
 
-/// SHA-256 in hexadecimal.
+/// Returns the hex-encoded SHA-256 of the concatenation of `buffers`.
 pub fn sha256_hex<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> String {
     let mut hash = digest::Context::new(&digest::SHA256);
     pieces.into_iter().for_each(|piece| hash.update(piece));
@@ -94,14 +95,15 @@ impl Signer {
     }
 }
 
-/// Escapes as signatures want it (RFC 3986): everything but letters, digits and `-._~`; `/` stays where `slash` says so.
+/// Percent-encodes `text` as Signature Version 4 requires (RFC 3986): every byte except letters, digits and `-._~` is
+/// encoded. If `keep_slash` is set, `/` is also left unchanged.
 pub fn escape(text: &[u8], slash: bool) -> String {
     let mut escaped = String::with_capacity(text.len());
     for byte in text {
         match byte {
             b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => escaped.push(char::from(*byte)),
             b'/' if slash => escaped.push('/'),
-            _ => write!(escaped, "%{byte:02X}").expect("writing to a String does not fail"),
+            _ => write!(escaped, "%{byte:02X}").expect("writing to a String cannot fail"),
         }
     }
     escaped
@@ -111,7 +113,7 @@ pub fn escape(text: &[u8], slash: bool) -> String {
 mod tests {
     use super::*;
 
-    /// The example "GET Bucket (List Objects)" of the S3 API's page on signature calculation.
+    /// Uses the example "GET Bucket (List Objects)" from the S3 API reference on signature calculation.
     #[test]
     fn the_example_of_the_documentation() {
         let mut signer = Signer::new("AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", "us-east-1");
@@ -131,7 +133,7 @@ mod tests {
         let more = Signed { headers: &[("content-type", "x"), ("x-amz-acl", "private")], ..request };
         let more = signer.sign(&more, 1_369_353_600_000).authorization;
         assert!(more.contains("SignedHeaders=content-type;host;x-amz-acl;x-amz-content-sha256;x-amz-date,"), "{more}");
-        // The day's key is kept, and made anew for another day.
+        // The signing key is cached, and is derived again when the day changes.
         let again = signer.sign(&request, 1_369_353_600_000);
         assert_eq!(again.authorization, headers.authorization);
         assert_ne!(signer.sign(&request, 1_369_440_000_000).authorization, headers.authorization);

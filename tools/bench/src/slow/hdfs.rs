@@ -1,6 +1,7 @@
-//! The part of Hadoop's RPC and data transfer protocols that reads and writes one file, with simple authentication.
+//! A minimal client for Hadoop's RPC and data transfer protocols, which reads or writes one file with simple
+//! authentication.
 //!
-//! Field numbers are those of Hadoop's `.proto` files. Blocks and tokens pass through without being decoded.
+//! The field numbers come from Hadoop's `.proto` files. Blocks and tokens are passed through without being decoded.
 
 use std::collections::VecDeque;
 
@@ -18,12 +19,12 @@ const PROTOCOL: &str = "org.apache.hadoop.hdfs.protocol.ClientProtocol";
 const CLIENT: &str = "DFSClient_freon";
 const WRITE_BLOCK: u8 = 80;
 const READ_BLOCK: u8 = 81;
-/// Data bytes of a full packet, as Hadoop's client sends it.
+/// Number of data bytes in a full packet, the same as in Hadoop's client.
 const PACKET: usize = 64_512;
-/// LIMIT: bytes of a message or packet that is read.
+/// LIMIT: Maximum size in bytes of a received message or packet.
 const MESSAGE_MAX: usize = 16 << 20;
 
-/// A protocol buffer that is being encoded.
+/// A builder that encodes a protobuf message field by field.
 #[derive(Default)]
 struct Fields(Vec<u8>);
 
@@ -38,7 +39,7 @@ impl Fields {
         self
     }
 
-    /// Returns the message with its length before it.
+    /// Returns the encoded message, prefixed with its length.
     fn delimited(self) -> Vec<u8> {
         let mut all = Vec::new();
         prost::encoding::encode_varint(self.0.len() as u64, &mut all);
@@ -130,16 +131,16 @@ struct PipelineAck {
 }
 
 async fn read_bytes(stream: &mut (impl AsyncRead + Unpin), length: usize) -> Result<Bytes> {
-    ensure!(length <= MESSAGE_MAX, "the gateway announced a message of {length} bytes");
+    ensure!(length <= MESSAGE_MAX, "the gateway's message of {length} bytes exceeds the maximum of {MESSAGE_MAX}");
     let mut bytes = vec![0; length];
-    stream.read_exact(&mut bytes).await.context("read from the gateway")?;
+    stream.read_exact(&mut bytes).await.context("failed to read from the gateway")?;
     Ok(bytes.into())
 }
 
 async fn read_message<M: Message + Default>(stream: &mut (impl AsyncRead + Unpin)) -> Result<M> {
     let mut length = 0;
     for shift in (0..28).step_by(7) {
-        let byte = stream.read_u8().await.context("read from the gateway")?;
+        let byte = stream.read_u8().await.context("failed to read from the gateway")?;
         length |= usize::from(byte & 0x7f) << shift;
         if byte < 0x80 {
             break;
@@ -148,7 +149,7 @@ async fn read_message<M: Message + Default>(stream: &mut (impl AsyncRead + Unpin
     Ok(M::decode(read_bytes(stream, length).await?)?)
 }
 
-/// A file, and the name node that has it.
+/// The path of a file, with the NameNode address and user name for accessing it.
 pub(super) struct File {
     authority: String,
     user: String,
@@ -160,28 +161,32 @@ impl File {
         Self { authority: authority.to_owned(), user: user.to_owned(), path }
     }
 
-    /// Makes one call on a new connection and returns the encoded response. The path is the request's first field.
+    /// Sends one RPC on a new connection and returns the encoded response. Adds the file's path as field 1 of the
+    /// request.
     async fn call(&self, method: &str, request: Fields) -> Result<Bytes> {
         let client_id: [u8; 16] = StdRng::from_os_rng().random();
         let frame = |zigzag_id: u64, parts: Vec<u8>| {
             let body = [fields().number(1, 2).number(3, zigzag_id).bytes(4, client_id).delimited(), parts].concat();
             [(body.len() as u32).to_be_bytes().to_vec(), body].concat()
         };
-        // The connection's context has call id -3, and the call itself 0.
+        // The connection context has call ID -3 (5 in zigzag encoding), and the call itself has ID 0.
         let context = frame(5, fields().bytes(2, fields().bytes(1, &self.user).0).bytes(3, PROTOCOL).delimited());
         let header = fields().bytes(1, method).bytes(2, PROTOCOL).number(3, 1).delimited();
         let call = frame(0, [header, request.bytes(1, &self.path).delimited()].concat());
         let mut stream = connect(&self.authority).await?;
         stream.write_all(&[b"hrpc\x09\0\0".to_vec(), context, call].concat()).await?;
-        let length = stream.read_u32().await.with_context(|| format!("{method} {}", self.path))?;
+        let length = stream
+            .read_u32()
+            .await
+            .with_context(|| format!("failed to read the response to {method} for {}", self.path))?;
         let mut response = read_bytes(&mut stream, length as usize).await?;
         let header = ResponseHeader::decode_length_delimited(&mut response)?;
-        ensure!(header.status == 0, "{method} {}: {}", self.path, header.message);
+        ensure!(header.status == 0, "{method} failed for {}: {}", self.path, header.message);
         prost::decode_length_delimiter(&mut response)?;
         Ok(response)
     }
 
-    /// Makes a call whose response wraps one message.
+    /// Sends one RPC and decodes the message in the first field of the response.
     async fn ask<M: Message + Default>(&self, method: &str, request: Fields) -> Result<M> {
         Ok(M::decode(Wrapper::decode(self.call(method, request).await?)?.inner)?)
     }
@@ -215,19 +220,20 @@ impl File {
 }
 
 impl LocatedBlock {
-    /// Begins an operation on the block at its first datanode.
+    /// Starts a read or write operation on the block's first datanode.
     async fn begin(&self, operation: u8, request: Fields) -> Result<BufReader<TcpStream>> {
-        let datanode = DatanodeId::decode(self.datanodes.first().context("a block has no location")?.inner.clone())?;
+        let datanode =
+            DatanodeId::decode(self.datanodes.first().context("the block has no datanode location")?.inner.clone())?;
         let header = fields().bytes(1, fields().bytes(1, &self.block).bytes(2, &self.token).0).bytes(2, CLIENT);
         let mut stream = connect(&format!("{}:{}", datanode.address, datanode.port)).await?;
         stream.write_all(&[vec![0, 28, operation], request.bytes(1, header.0).delimited()].concat()).await?;
         let response: BlockOpResponse = read_message(&mut stream).await?;
-        ensure!(response.status == 0, "the gateway refused a block: {}", response.message);
+        ensure!(response.status == 0, "the gateway rejected the block operation: {}", response.message);
         Ok(stream)
     }
 }
 
-/// Reads a file block after block.
+/// Reads the blocks of a file sequentially.
 pub(super) struct Reader {
     blocks: VecDeque<LocatedBlock>,
     stream: Option<BufReader<TcpStream>>,
@@ -256,7 +262,7 @@ impl Reader {
             let (payload, header) = (stream.read_u32().await?, stream.read_u16().await?);
             let header = PacketHeader::decode(read_bytes(&mut stream, header.into()).await?)?;
             let mut payload = read_bytes(&mut stream, (payload as usize).saturating_sub(4)).await?;
-            // The checksums come first.
+            // Skip the checksums, which precede the data.
             self.packet = payload.split_off(payload.len().saturating_sub(header.length as usize));
             self.stream = (!header.is_last).then_some(stream);
         }
@@ -275,7 +281,8 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Appends bytes. Acknowledgements are a few bytes each, so they can wait in the socket until the end.
+    /// Appends bytes to the file. Acknowledgements are only a few bytes each, so they stay in the socket buffer until
+    /// `close` reads them.
     pub async fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
         while !bytes.is_empty() {
             let room = PACKET - self.packet.len();
@@ -293,10 +300,13 @@ impl Writer {
         (self.sent, self.sequence) = (self.sent + data.len() as i64, self.sequence + 1);
         let lengths =
             [&(data.len() as u32 + 4).to_be_bytes()[..], &(header.encoded_len() as u16).to_be_bytes()].concat();
-        self.stream.write_all(&[lengths, header.encode_to_vec(), data].concat()).await.context("send a packet")
+        self.stream
+            .write_all(&[lengths, header.encode_to_vec(), data].concat())
+            .await
+            .context("failed to send a packet")
     }
 
-    /// Ends the block and closes the file.
+    /// Finishes the block, waits for all acknowledgements, and closes the file.
     pub async fn close(mut self) -> Result<()> {
         if !self.packet.is_empty() {
             self.send(false).await?;
@@ -304,12 +314,16 @@ impl Writer {
         self.send(true).await?;
         loop {
             let ack: PipelineAck = read_message(&mut self.stream).await?;
-            ensure!(ack.statuses.iter().all(|status| *status == 0), "the gateway failed packet {}", ack.sequence);
+            ensure!(
+                ack.statuses.iter().all(|status| *status == 0),
+                "the gateway reported an error for packet {}",
+                ack.sequence
+            );
             if ack.sequence == self.sequence - 1 {
                 break;
             }
         }
-        // The last value of a field counts, so this replaces the block's length.
+        // In protobuf the last value of a field wins, so appending this field overrides the block's length.
         let last = Fields(self.block.to_vec()).number(4, self.sent as u64);
         self.file.call("complete", fields().bytes(2, CLIENT).bytes(3, last.0).number(4, self.id)).await.map(drop)
     }

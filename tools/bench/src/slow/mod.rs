@@ -1,7 +1,9 @@
-//! `ozone freon slow`: holds many slow transfers open and measures what they cost the gateway and its other clients.
+//! `ozone freon slow`: holds many slow transfers open, and measures their effect on the gateway's memory and on other
+//! clients.
 //!
-//! The run times 4 KiB requests and one large transfer in each direction on the idle gateway, opens the slow transfers,
-//! and times the same again. Then some of the slow transfers finish at full speed, and their bytes are verified.
+//! The run first times 4 KiB requests and one large transfer in each direction on the idle gateway. It then opens the
+//! slow transfers and repeats the measurement. Finally, some of the slow transfers finish at full speed, and their data
+//! is verified.
 
 mod hdfs;
 mod http;
@@ -25,23 +27,24 @@ use self::transfer::{Gateway, Transfer};
 use crate::cpu::usage;
 use crate::histogram::Histogram;
 
+/// Size of a small request in bytes.
 const SMALL: usize = 4 << 10;
-/// Transfers that are being opened at a time.
+/// Maximum number of transfers that are opened concurrently.
 const OPENING_MAX: usize = 64;
-/// Slow transfers move their bytes at this interval.
+/// Interval at which each slow transfer sends or receives its next bytes.
 const STEP: Duration = Duration::from_secs(1);
-/// A step or request that takes longer has failed.
+/// Timeout for one request, or for one step of a slow transfer.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The protocol of all requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Protocol {
-    /// The S3 gateway
+    /// Use the S3 gateway
     S3,
-    /// WebHDFS at the filesystem gateway
+    /// Use WebHDFS on the filesystem gateway
     Webhdfs,
-    /// hdfs:// at the filesystem gateway
+    /// Use hdfs:// on the filesystem gateway
     Hdfs,
 }
 
@@ -49,88 +52,88 @@ pub enum Protocol {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Direction {
-    /// Downloads
+    /// Download objects
     Get,
-    /// Uploads
+    /// Upload objects
     Put,
 }
 
-/// The load.
+/// The options of `ozone freon slow`.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
-    /// Protocol of all requests
+    /// Use this protocol for all requests
     #[arg(long, value_enum, default_value = "s3")]
     pub protocol: Protocol,
-    /// Direction of the slow transfers
+    /// Run the slow transfers in this direction
     #[arg(long, value_enum, default_value = "get")]
     pub direction: Direction,
-    /// Number of slow transfers
+    /// Open this many slow transfers
     #[arg(short = 'n', long, default_value_t = 2000, value_name = "COUNT")]
     pub transfers: usize,
-    /// Length of each transfer
+    /// Set the size of each transfer
     #[arg(short, long, default_value = "64MiB")]
     pub size: ByteSize,
-    /// Bytes that each transfer moves at full speed before it slows down
+    /// Transfer this many bytes at full speed before slowing down
     #[arg(long, default_value = "256KiB", value_name = "SIZE")]
     pub burst: ByteSize,
-    /// Bytes per second of each transfer after that; 0 pauses it
+    /// Limit each transfer to this many bytes per second after the burst; 0 pauses it
     #[arg(long, default_value = "8KiB", value_name = "SIZE")]
     pub rate: ByteSize,
-    /// Time for which small requests are measured, first on the idle gateway and then beside the slow transfers
+    /// Measure small requests for this long, first on the idle gateway and then during the slow transfers
     #[arg(short, long, default_value = "10s", value_name = "TIME")]
     pub duration: TimeSpan,
-    /// Number of transfers that finish at the end and are verified; the others are aborted
+    /// Finish and verify this many transfers at the end, and abort the others
     #[arg(long, default_value_t = 8, value_name = "COUNT")]
     pub finish: usize,
-    /// Overwrite the object once its slow downloads have begun
+    /// Overwrite the object after its slow downloads have started
     #[arg(long)]
     pub overwrite: bool,
-    /// Process id of the gateway, to report its resident memory (`ozone dev` lists it in the file `pids`)
+    /// Report the resident memory of the gateway with this process ID (`ozone dev` lists it in the file `pids`)
     #[arg(long)]
     pub pid: Option<u32>,
-    /// S3 bucket, created if it is absent; or the directory for the other protocols
+    /// Use this S3 bucket, and create it if it does not exist; for the other protocols, use this directory
     #[arg(short, long, default_value = "freon")]
     pub bucket: String,
-    /// Ask S3 for server-side encryption
+    /// Request server-side encryption for S3 uploads
     #[arg(long)]
     pub encrypt: bool,
-    /// Address of the S3 gateway
+    /// Send S3 requests to this URL
     #[arg(short, long, env = "OZONE_S3_ENDPOINT", default_value = "http://127.0.0.1:9878", value_name = "URL")]
     pub endpoint: String,
-    /// Address of WebHDFS; hdfs:// downloads use it to write their file
+    /// Send WebHDFS requests to this URL; also used to write the source file of hdfs:// downloads
     #[arg(long, env = "OZONE_WEBHDFS_ENDPOINT", default_value = "http://127.0.0.1:14000", value_name = "URL")]
     pub webhdfs: String,
-    /// Address of Hadoop's RPC
+    /// Send Hadoop RPC calls to this URL
     #[arg(long, env = "OZONE_HDFS_URI", default_value = "hdfs://127.0.0.1:8020", value_name = "URL")]
     pub hdfs: String,
-    /// User name for WebHDFS and hdfs://
+    /// Act as this user for WebHDFS and hdfs://
     #[arg(long, default_value = "root", value_name = "NAME")]
     pub hadoop_user: String,
-    /// S3 access key
+    /// Sign S3 requests with this access key
     #[arg(long, env = "AWS_ACCESS_KEY_ID", default_value = "", value_name = "KEY")]
     pub access_key: String,
-    /// S3 secret key
+    /// Sign S3 requests with this secret key
     #[arg(long, env = "AWS_SECRET_ACCESS_KEY", hide_env_values = true, default_value = "", value_name = "KEY")]
     pub secret_key: String,
-    /// Region that S3 requests are signed for
+    /// Sign S3 requests for this region
     #[arg(long, env = "AWS_REGION", default_value = "us-east-1")]
     pub region: String,
 }
 
-/// What other clients get from the gateway.
+/// The gateway's performance for clients that run at full speed.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Service {
-    /// Number of 4 KiB requests: uploads and downloads in turn.
+    /// Number of 4 KiB requests, which alternate between uploads and downloads.
     pub small_requests: u64,
-    /// Their median latency.
+    /// Median latency of the small requests, in microseconds.
     pub p50_us: u64,
-    /// Their 99th percentile.
+    /// 99th percentile latency of the small requests, in microseconds.
     pub p99_us: u64,
     /// Throughput of one large upload.
     pub put_mib_per_second: f64,
     /// Throughput of one large download.
     pub get_mib_per_second: f64,
-    /// The gateway's resident memory afterwards.
+    /// The gateway's resident memory after the measurement.
     pub resident_mib: Option<u64>,
 }
 
@@ -143,20 +146,20 @@ pub struct Report {
     pub direction: Direction,
     /// Number of slow transfers.
     pub transfers: usize,
-    /// Service without slow transfers.
+    /// Performance without slow transfers.
     pub idle: Service,
-    /// Service beside them.
+    /// Performance while the slow transfers are open.
     pub beside: Service,
-    /// The gateway's highest resident memory since it started.
+    /// The gateway's peak resident memory since it started.
     pub resident_peak_mib: Option<u64>,
-    /// Slow transfers that failed.
+    /// Number of slow transfers that failed.
     pub errors: u64,
-    /// The first of these failures.
+    /// Error message of the first failed transfer.
     pub first_error: Option<String>,
 }
 
 impl Report {
-    /// Formats the report for people.
+    /// Formats the report as text.
     pub fn text(&self) -> String {
         let mib = |mib: Option<u64>| mib.map_or("unknown (use --pid)".to_owned(), |mib| format!("{mib} MiB"));
         let line = |name: &str, service: &Service| {
@@ -183,11 +186,11 @@ impl Report {
     }
 }
 
-/// What all tasks of a run share.
+/// The state that all tasks of a run share.
 struct Run {
     options: Options,
     gateway: Gateway,
-    /// The bytes of every large object.
+    /// The content of every large object.
     content: Bytes,
     opening: Semaphore,
 }
@@ -195,11 +198,11 @@ struct Run {
 /// Runs the load.
 ///
 /// # Errors
-/// If the gateway cannot be reached, or fails a request other than a slow transfer.
+/// Fails if the gateway is unreachable, or if any request other than a slow transfer fails.
 pub async fn run(options: Options) -> Result<Report> {
     ensure!(
         options.size.as_usize() >= SMALL && options.burst < options.size,
-        "--size must be at least 4KiB and above --burst"
+        "--size must be at least 4KiB and greater than --burst"
     );
     let mut content = vec![0; options.size.as_usize()];
     StdRng::seed_from_u64(1).fill(&mut content[..]);
@@ -207,7 +210,7 @@ pub async fn run(options: Options) -> Result<Report> {
     let run = Arc::new(Run { options, gateway, content: content.into(), opening: Semaphore::new(OPENING_MAX) });
     let options = &run.options;
     run.gateway.store("source", run.content.clone()).await?;
-    let idle = run.measure().await.context("on the idle gateway")?;
+    let idle = run.measure().await.context("failed to measure the idle gateway")?;
 
     let ((opened, mut all_opened), (end, ended)) = (mpsc::channel::<()>(1), watch::channel(false));
     let mut transfers = JoinSet::new();
@@ -221,7 +224,7 @@ pub async fn run(options: Options) -> Result<Report> {
         run.gateway.store("source", Bytes::from_static(b"new")).await?;
     }
     sleep(2 * STEP).await;
-    let beside = run.measure().await.context("beside the slow transfers")?;
+    let beside = run.measure().await.context("failed to measure the gateway during the slow transfers")?;
     end.send_replace(true);
     let errors: Vec<anyhow::Error> = transfers.join_all().await.into_iter().filter_map(Result::err).collect();
     Ok(Report {
@@ -237,15 +240,15 @@ pub async fn run(options: Options) -> Result<Report> {
 }
 
 async fn in_time<T>(step: impl Future<Output = Result<T>>) -> Result<T> {
-    timeout(TIMEOUT, step).await.map_err(|_| anyhow!("no progress for {TIMEOUT:?}"))?
+    timeout(TIMEOUT, step).await.map_err(|_| anyhow!("timeout: the operation did not complete within {TIMEOUT:?}"))?
 }
 
 impl Run {
-    /// Runs one whole transfer at full speed and returns how long it took.
+    /// Runs one complete transfer at full speed and returns its duration.
     async fn timed(&self, direction: Direction, name: &str, content: Bytes) -> Result<Duration> {
         let began = Instant::now();
         let whole = async { Transfer::open(&self.gateway, direction, name, content).await?.finish().await };
-        in_time(whole).await.with_context(|| format!("{direction:?} {name}"))?;
+        in_time(whole).await.with_context(|| format!("{direction:?} of object {name} failed"))?;
         Ok(began.elapsed())
     }
 
@@ -280,7 +283,8 @@ impl Run {
         transfer.limit_receive_buffer()?;
         in_time(transfer.advance(burst.as_usize())).await?;
         drop((opening, opened));
-        // The steps of all transfers are spread over the interval, and so are their buffers' fill levels.
+        // Stagger the first step's time and size, so that the transfers do not all run at once or have equally full
+        // buffers.
         let share = number as f64 / transfers as f64;
         let (mut pause, mut bytes) = (STEP.mul_f64(share), rate.as_usize() * (1 + number % 16));
         while timeout(pause, ended.wait_for(|ended| *ended)).await.is_err() {

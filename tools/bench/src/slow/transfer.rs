@@ -1,4 +1,4 @@
-//! One upload or download, over any protocol, that moves only as many bytes as its caller asks for.
+//! An upload or download, over any protocol, that transfers only as many bytes as the caller requests.
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -8,36 +8,48 @@ use ozone_common::env::{Clock, SystemClock};
 use super::{Direction, Options, Protocol, hdfs, http};
 use crate::s3::sign::{Signed, Signer, UNSIGNED};
 
-/// Bytes of one read.
+/// Maximum number of bytes per read or write.
 const READ_MAX: usize = 256 << 10;
 
-/// How the gateway is reached.
+/// Opens requests to the gateway, using the addresses and credentials in the options.
 pub(super) struct Gateway(Options);
 
 fn authority<'a>(url: &'a str, scheme: &str) -> Result<&'a str> {
-    Ok(url.strip_prefix(scheme).with_context(|| format!("`{url}` must begin with {scheme}"))?.trim_end_matches('/'))
+    Ok(url
+        .strip_prefix(scheme)
+        .with_context(|| format!("invalid URL `{url}`: must start with {scheme}"))?
+        .trim_end_matches('/'))
 }
 
 impl Gateway {
-    /// Creates the S3 bucket if it is needed and absent.
+    /// Returns the gateway client. For S3, first creates the bucket if it does not exist.
     pub async fn prepare(options: &Options) -> Result<Self> {
         let gateway = Self(options.clone());
         if options.protocol == Protocol::S3 {
             let path = format!("/{}", options.bucket);
             if gateway.s3(Method::HEAD, &path, 0, &[]).await?.expect_success().await.is_err() {
-                gateway.s3(Method::PUT, &path, 0, &[]).await?.expect_success().await.context("create the bucket")?;
+                gateway
+                    .s3(Method::PUT, &path, 0, &[])
+                    .await?
+                    .expect_success()
+                    .await
+                    .context("failed to create the bucket")?;
             }
         }
         Ok(gateway)
     }
 
-    /// Writes the object that slow downloads read. A file gets four blocks, as hdfs:// reads each block separately.
+    /// Writes the object that slow downloads read. A file is split into four blocks, because hdfs:// reads each block
+    /// with a separate request.
     pub async fn store(&self, name: &str, content: Bytes) -> Result<()> {
         let exchange = match self.0.protocol {
             Protocol::S3 => self.s3_object(Direction::Put, name, content.len()).await?,
             Protocol::Webhdfs | Protocol::Hdfs => self.webhdfs(Direction::Put, name, content.len()).await?,
         };
-        Transfer { stream: Stream::HttpPut(exchange), rest: content }.finish().await.context("write the source object")
+        Transfer { stream: Stream::HttpPut(exchange), rest: content }
+            .finish()
+            .await
+            .context("failed to write the source object")
     }
 
     async fn s3(&self, method: Method, path: &str, length: usize, headers: &[(&str, &str)]) -> Result<http::Exchange> {
@@ -89,12 +101,12 @@ enum Stream {
 /// An open transfer.
 pub(super) struct Transfer {
     stream: Stream,
-    /// The bytes that are still to be sent, or expected.
+    /// The bytes that remain to be uploaded, or that the download must still return.
     rest: Bytes,
 }
 
 impl Transfer {
-    /// Begins to write `content` to the object `name`, or to read it from there.
+    /// Starts uploading `content` to the object `name`, or starts a download that must return `content`.
     pub async fn open(gateway: &Gateway, direction: Direction, name: &str, content: Bytes) -> Result<Self> {
         let Options { protocol, hdfs, bucket, hadoop_user, .. } = &gateway.0;
         let mut exchange = match protocol {
@@ -116,7 +128,7 @@ impl Transfer {
         Ok(Self { stream: Stream::HttpGet(exchange), rest: content })
     }
 
-    /// Limits the bytes that the kernel accepts for an HTTP download ahead of [`Transfer::advance`].
+    /// Limits how many bytes of an HTTP download the kernel buffers ahead of [`Transfer::advance`].
     pub fn limit_receive_buffer(&self) -> Result<()> {
         match &self.stream {
             Stream::HttpGet(exchange) => exchange.limit_receive_buffer(),
@@ -124,7 +136,7 @@ impl Transfer {
         }
     }
 
-    /// Moves up to `bytes` more. Downloaded bytes are verified.
+    /// Transfers up to `bytes` more bytes, and verifies downloaded data.
     pub async fn advance(&mut self, bytes: usize) -> Result<()> {
         for expected in self.rest.split_to(bytes.min(self.rest.len())).chunks(READ_MAX) {
             let received = match &mut self.stream {
@@ -133,12 +145,15 @@ impl Transfer {
                 Stream::HttpPut(exchange) => exchange.write(expected).await.map(|()| None)?,
                 Stream::HdfsPut(writer) => writer.write(expected).await.map(|()| None)?,
             };
-            ensure!(received.is_none_or(|received| received == expected), "a download returned wrong bytes");
+            ensure!(
+                received.is_none_or(|received| received == expected),
+                "content mismatch: the downloaded data differs from the uploaded data"
+            );
         }
         Ok(())
     }
 
-    /// Moves the remaining bytes and waits for an upload to be acknowledged.
+    /// Transfers the remaining bytes. For an upload, also waits for the acknowledgement.
     pub async fn finish(mut self) -> Result<()> {
         self.advance(usize::MAX).await?;
         match self.stream {

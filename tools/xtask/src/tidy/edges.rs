@@ -1,9 +1,10 @@
-//! Who may import whom. The arrows are those of ARCHITECTURE.md; development dependencies follow them too.
+//! Checks that dependencies between workspace crates follow the graph in ARCHITECTURE.md. The rules also apply to
+//! dev-dependencies.
 
 use super::Metadata;
 
-/// Package, and the members of the workspace that it may depend on. Roles never import each other; gateways and tools
-/// reach data through the client only.
+/// Each package, with the workspace members that it may depend on. Roles never depend on each other. Gateways and tools
+/// access data only through the client library.
 const ALLOWED: &[(&str, &[&str])] = &[
     ("ozone-telemetry", &[]),
     ("ozone-common", &["ozone-telemetry"]),
@@ -11,7 +12,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("ozone-rpc", &["ozone-common", "ozone-proto"]),
     ("ozone-kvstore", &["ozone-common"]),
     ("ozone-consensus", &["ozone-common", "ozone-proto", "ozone-rpc", "ozone-kvstore"]),
-    // It takes no policy that gateways could not read.
+    // The OM uses ozone-iam to validate policies, so that it never stores a policy that gateways cannot parse.
     (
         "ozone-om",
         &[
@@ -31,7 +32,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("ozone-md5", &[]),
     ("ozone-http-client", &[]),
     ("ozone-iam", &["ozone-common"]),
-    // Of rpc a gateway takes what is about its own ports: which may be bound, and the status server.
+    // Gateways use ozone-rpc only for their own ports: to check which addresses they may bind, and to run the status
+    // server.
     ("ozone-fs-gateway", &["ozone-common", "ozone-rpc", "ozone-client", "ozone-md5"]),
     ("ozone-s3-gateway", &["ozone-common", "ozone-rpc", "ozone-client", "ozone-md5", "ozone-iam", "ozone-http-client"]),
     ("ozone-object-store", &["ozone-common", "ozone-client"]),
@@ -59,7 +61,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("xtask", &[]),
 ];
 
-/// Every package's tests may use it.
+/// The package that every package may have as a dev-dependency.
 const FOR_TESTS: &str = "ozone-fuzz";
 
 const ROLE: &[&str] = &["ozone-common", "ozone-proto", "ozone-rpc", "ozone-consensus", "ozone-kvstore"];
@@ -88,15 +90,15 @@ pub(super) fn check(metadata: &Metadata) -> Vec<String> {
     check_edges(edges)
 }
 
-/// `(from, "")` says only that the package is there.
+/// Checks each `(from, to)` dependency. An edge with an empty `to` only checks that `from` is listed in `ALLOWED`.
 fn check_edges<'a>(edges: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<String> {
     let mut findings = Vec::new();
     for (from, to) in edges {
         match ALLOWED.iter().find(|(name, _)| *name == from) {
             None => findings
-                .push(format!("{from} is not in the table of tools/xtask/src/tidy/edges.rs: say what it may import")),
+                .push(format!("{from} is not listed in tools/xtask/src/tidy/edges.rs; add its allowed dependencies")),
             Some((_, allowed)) if to.is_empty() || allowed.contains(&to) => {}
-            Some(_) => findings.push(format!("{from} must not import {to} (ARCHITECTURE.md says who may import whom)")),
+            Some(_) => findings.push(format!("{from} must not depend on {to}; see ARCHITECTURE.md")),
         }
     }
     findings.dedup();
@@ -126,7 +128,7 @@ mod tests {
 
     #[test]
     fn the_table_has_no_cycle_and_names_only_its_own() {
-        // Each pass removes the packages that import nothing of what is left.
+        // Each pass removes the packages that depend on none of the remaining packages.
         let mut left: Vec<&str> = ALLOWED.iter().map(|(name, _)| *name).collect();
         while !left.is_empty() {
             let before = left.len();
@@ -135,7 +137,7 @@ mod tests {
                 let (_, allowed) = ALLOWED.iter().find(|(other, _)| other == name).unwrap();
                 allowed.iter().any(|to| remaining.contains(to))
             });
-            assert!(left.len() < before, "a cycle among {left:?}");
+            assert!(left.len() < before, "dependency cycle among {left:?}");
         }
         for (from, allowed) in ALLOWED {
             for to in *allowed {

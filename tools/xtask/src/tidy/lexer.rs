@@ -1,6 +1,6 @@
-//! Tells code from comments and literals, so that rules about code are not misled by words in text.
+//! A minimal Rust lexer that separates code from comments and literals, so that rules match only code.
 
-/// The text with the content of comments, strings and characters replaced by spaces; lines stay where they are.
+/// Returns `text` with comments, strings and character literals replaced by spaces. Line numbers are preserved.
 pub(super) fn code_only(text: &str) -> String {
     let chars: Vec<char> = text.chars().collect();
     let at = |i: usize| chars.get(i).copied().unwrap_or('\0');
@@ -14,10 +14,10 @@ pub(super) fn code_only(text: &str) -> String {
             ('r', '"' | '#') if !(i > 0 && is_word(at(i - 1)) && at(i - 1) != 'b') => {
                 match end_of_raw_string(&chars, i) {
                     Some(end) => end,
-                    None => i, // a raw identifier
+                    None => i, // This is a raw identifier.
                 }
             }
-            // 'a' and '\n' are characters; 'a alone is a lifetime.
+            // 'a' and '\n' are character literals, but 'a without a closing quote is a lifetime.
             ('\'', '\\') => 1 + (i + 3..chars.len()).find(|j| at(*j) == '\'').unwrap_or(chars.len() - 1),
             ('\'', _) if at(i + 2) == '\'' => i + 3,
             _ => i,
@@ -65,7 +65,7 @@ fn end_of_item(code: &str) -> usize {
     code.len()
 }
 
-/// Words (identifiers, keywords) of a line of code.
+/// Returns the identifiers and keywords in a line of code.
 pub(super) fn words(line: &str) -> impl Iterator<Item = &str> {
     line.split(|c| !is_word(c)).filter(|word| !word.is_empty())
 }

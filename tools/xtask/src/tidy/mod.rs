@@ -1,7 +1,8 @@
-//! Rules of the repository that no compiler checks: who may import whom, what pure code may use, where `unsafe` may
-//! stand, how long and how large a file may be, which licences dependencies may have.
+//! Checks repository rules that the compiler does not enforce: allowed dependencies between crates and modules, purity
+//! of `core` modules, justification of `unsafe`, file size limits, and dependency licenses.
 //!
-//! Each rule is a function from text to findings, so that its tests show it what it must refuse.
+//! Each rule is a function from its input to a list of findings, so that unit tests can verify that it reports
+//! violations.
 
 mod edges;
 mod layers;
@@ -16,7 +17,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use serde::Deserialize;
 
-/// The parts of `cargo metadata` that rules read.
+/// The parts of the `cargo metadata` output that the rules use.
 #[derive(Deserialize)]
 struct Metadata {
     packages: Vec<Package>,
@@ -37,15 +38,15 @@ struct Package {
 #[derive(Deserialize)]
 struct Dependency {
     name: String,
-    /// There for members of the workspace only.
+    /// Path of the dependency. Present only for workspace members.
     path: Option<PathBuf>,
-    /// `dev`, `build`, or absent.
+    /// `dev`, `build`, or `None` for a normal dependency.
     kind: Option<String>,
     /// The features that the dependent package enables.
     features: Vec<String>,
 }
 
-/// All findings, each one line.
+/// Runs all checks and returns the sorted findings, one line each.
 pub fn run() -> Result<Vec<String>> {
     let metadata = metadata()?;
     let root = &metadata.workspace_root;
@@ -53,7 +54,7 @@ pub fn run() -> Result<Vec<String>> {
     findings.extend(licenses::check(&metadata)?);
     for member in metadata.members() {
         let manifest = std::fs::read_to_string(&member.manifest_path)
-            .with_context(|| format!("read {}", member.manifest_path.display()))?;
+            .with_context(|| format!("failed to read {}", member.manifest_path.display()))?;
         let path = relative(root, &member.manifest_path);
         findings.extend(sources::check_manifest(&path, &manifest));
         findings.extend(member.dependencies.iter().filter_map(|dependency| test_util::check(&path, dependency)));
@@ -67,9 +68,9 @@ pub fn run() -> Result<Vec<String>> {
                     findings.extend(layers::check_file(&path, &text));
                 }
             }
-            // Removed but not yet committed, or a link to nowhere: nothing to check.
+            // Skip files whose deletion is not committed yet, and dangling symlinks.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error).with_context(|| format!("read {path}")),
+            Err(error) => return Err(error).with_context(|| format!("failed to read {path}")),
         }
     }
     findings.sort();
@@ -84,25 +85,27 @@ impl Metadata {
 
 fn metadata() -> Result<Metadata> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    // For one platform only: crates of other systems are not downloaded, and their licences do not reach our binaries.
+    // Filter by platform, because crates for other platforms are neither downloaded nor linked, so their licenses do
+    // not apply.
     let output = Command::new(cargo)
         .args(["metadata", "--format-version=1", "--locked", "--filter-platform"])
         .arg(format!("{}-unknown-linux-gnu", std::env::consts::ARCH))
         .output()
-        .context("run cargo metadata")?;
-    ensure!(output.status.success(), "cargo metadata: {}", String::from_utf8_lossy(&output.stderr).trim());
-    serde_json::from_slice(&output.stdout).context("read the output of cargo metadata")
+        .context("failed to run cargo metadata")?;
+    ensure!(output.status.success(), "cargo metadata failed: {}", String::from_utf8_lossy(&output.stderr).trim());
+    serde_json::from_slice(&output.stdout).context("failed to parse the output of cargo metadata")
 }
 
-/// Files that git tracks or would track.
+/// Returns the files that git tracks, and the untracked files that it does not ignore.
 fn tracked_files(root: &Path) -> Result<Vec<String>> {
     let output = Command::new("git")
         .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
         .current_dir(root)
         .output()
-        .context("run git ls-files")?;
-    ensure!(output.status.success(), "git ls-files: {}", String::from_utf8_lossy(&output.stderr).trim());
-    let names = String::from_utf8(output.stdout).context("a file's name is not UTF-8")?;
+        .context("failed to run git ls-files")?;
+    ensure!(output.status.success(), "git ls-files failed: {}", String::from_utf8_lossy(&output.stderr).trim());
+    let names =
+        String::from_utf8(output.stdout).context("git ls-files returned a file name that is not valid UTF-8")?;
     Ok(names.split_terminator('\0').map(str::to_owned).collect())
 }
 

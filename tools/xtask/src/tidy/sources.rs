@@ -1,26 +1,28 @@
-//! Rules about single files.
+//! Rules that check one file at a time.
 
 use super::lexer::{code_only, without_test_items, words};
 
-// LIMIT: lines of a file of source. Files past ~600 lines should be split by topic long before.
+// LIMIT: Maximum number of lines in a source file. Split a file by topic once it grows past about 600 lines.
 const LINES_MAX: usize = 900;
-// LIMIT: bytes of a file. What is larger was made by a program, which can make it again.
+// LIMIT: Maximum size of a file in bytes. A larger file is almost certainly generated, and can be regenerated instead
+// of being committed.
 const SIZE_MAX: usize = 256 << 10;
 
-/// What pure code must not name, and why.
+/// Identifiers that pure code in `core` modules must not use, each with the reason.
 const NOT_IN_CORE: &[(&str, &str)] = &[
-    ("tokio", "it does no input or output"),
-    ("tonic", "it does no input or output"),
-    ("rocksdb", "rows come from a view and go out as effects"),
-    ("Instant", "time comes in with the command"),
-    ("SystemTime", "time comes in with the command"),
-    ("rand", "ids come in with the command"),
-    ("HashMap", "its order differs between members; take BTreeMap or a sorted Vec"),
-    ("HashSet", "its order differs between members; take BTreeSet or a sorted Vec"),
-    ("tracing", "a pure function has nothing to log; tell it in the effects"),
+    ("tokio", "core code performs no I/O"),
+    ("tonic", "core code performs no I/O"),
+    ("rocksdb", "read rows from a view and return changes as effects"),
+    ("Instant", "pass the time in the command"),
+    ("SystemTime", "pass the time in the command"),
+    ("rand", "pass random IDs in the command"),
+    ("HashMap", "its iteration order differs between group members; use BTreeMap or a sorted Vec"),
+    ("HashSet", "its iteration order differs between group members; use BTreeSet or a sorted Vec"),
+    ("tracing", "pure code does not log; return the information in the effects"),
 ];
 
-/// Host names that a build outside this machine cannot count on; packages come through their ordinary clients.
+/// Package registry hosts that must not be hard-coded, because a build environment may be unable to reach them.
+/// Packages must be fetched through their package managers.
 const REGISTRIES: &[&str] = &[
     concat!("crates", ".io/"),
     concat!("static.crates", ".io"),
@@ -34,10 +36,10 @@ const REGISTRIES: &[&str] = &[
     concat!("proxy.go", "lang.org"),
 ];
 
-/// A clone brings every version of every file.
+/// Reports a file that is too large. Large files are costly because a clone downloads every version of every file.
 pub(super) fn check_size(path: &str, size: usize) -> Option<String> {
     (size > SIZE_MAX)
-        .then(|| format!("{path}: {size} bytes; more than {SIZE_MAX}: commit what makes it instead, or leave it out"))
+        .then(|| format!("{path}: {size} bytes exceeds the maximum of {SIZE_MAX}; commit its generator or remove it"))
 }
 
 pub(super) fn check_file(path: &str, text: &str) -> Vec<String> {
@@ -47,14 +49,17 @@ pub(super) fn check_file(path: &str, text: &str) -> Vec<String> {
         for (number, line) in text.lines().enumerate() {
             if let Some(host) = REGISTRIES.iter().find(|host| line.contains(**host)) {
                 findings.push(format!(
-                    "{path}:{}: names the registry host {host}; use the package client's own settings",
+                    "{path}:{}: hard-codes the registry host {host}; use the package manager's settings",
                     number + 1
                 ));
             }
         }
     }
     if matches!(extension, "rs" | "proto" | "py" | "sh" | "java") && text.lines().count() > LINES_MAX {
-        findings.push(format!("{path}: {} lines; more than {LINES_MAX}: split it by topic", text.lines().count()));
+        findings.push(format!(
+            "{path}: {} lines exceeds the maximum of {LINES_MAX}; split the file by topic",
+            text.lines().count()
+        ));
     }
     if extension == "rs" {
         let code = code_only(text);
@@ -66,7 +71,7 @@ pub(super) fn check_file(path: &str, text: &str) -> Vec<String> {
     findings
 }
 
-/// Every crate takes the workspace's lints, which deny `unsafe`.
+/// Reports a manifest that does not inherit the workspace lints, which deny `unsafe`.
 pub(super) fn check_manifest(path: &str, text: &str) -> Option<String> {
     let mut lines = text.lines().map(str::trim).skip_while(|line| *line != "[lints]").skip(1);
     let fine = lines.find(|line| !line.is_empty()).is_some_and(|line| line == "workspace = true");
@@ -79,7 +84,8 @@ fn check_unsafe(path: &str, text: &str, code: &str) -> Vec<String> {
     let expected = code.contains("expect(unsafe_code");
     for (number, line) in code.lines().enumerate() {
         if line.contains("allow(unsafe_code") {
-            findings.push(format!("{path}:{}: take `#[expect(unsafe_code, reason = \"…\")]`", number + 1));
+            findings
+                .push(format!("{path}:{}: replace `allow` with `#[expect(unsafe_code, reason = \"…\")]`", number + 1));
         }
         if words(line).any(|word| word == "unsafe") {
             let above = lines.get(number.saturating_sub(6)..=number).unwrap_or_default();
@@ -91,7 +97,7 @@ fn check_unsafe(path: &str, text: &str, code: &str) -> Vec<String> {
     findings
 }
 
-/// Items under `#[cfg(test)]` may use anything; all other code of the file is checked.
+/// Reports forbidden identifiers in a `core` module. Items under `#[cfg(test)]` are exempt.
 fn check_core(path: &str, code: &str) -> Vec<String> {
     let mut findings = Vec::new();
     for (number, line) in without_test_items(code).lines().enumerate() {
@@ -102,7 +108,7 @@ fn check_core(path: &str, code: &str) -> Vec<String> {
         }
         if line.contains("std::time") && !line.contains("std::time::Duration") {
             findings
-                .push(format!("{path}:{}: core must not use `std::time`: time comes in with the command", number + 1));
+                .push(format!("{path}:{}: core must not use `std::time`: pass the time in the command", number + 1));
         }
     }
     findings
@@ -116,7 +122,7 @@ mod tests {
         let findings = check_file(path, text);
         assert_eq!(findings.len(), expected.len(), "{path}: {text}: {findings:?}");
         for (finding, expected) in findings.iter().zip(expected) {
-            assert!(finding.contains(expected), "{finding} lacks {expected}");
+            assert!(finding.contains(expected), "`{finding}` does not contain `{expected}`");
         }
     }
 
@@ -153,7 +159,11 @@ mod tests {
         let fine = "#[expect(unsafe_code, reason = \"x\")]\nfn f() {\n  // SAFETY: proven\n  unsafe { g() }\n}";
         check("a/src/lib.rs", fine, &[]);
         check("a/src/lib.rs", &fine.replace("// SAFETY: proven", ""), &["a/src/lib.rs:4"]);
-        check("a/src/lib.rs", &fine.replace("expect(", "allow("), &["take `#[expect(", "unsafe without"]);
+        check(
+            "a/src/lib.rs",
+            &fine.replace("expect(", "allow("),
+            &["replace `allow` with `#[expect(", "unsafe without"],
+        );
         check("a/src/lib.rs", "// unsafe\nlet text = \"unsafe\"; fn unsafe_name() {}", &[]);
     }
 
@@ -163,7 +173,7 @@ mod tests {
         check("a/src/lib.rs", &"\n".repeat(LINES_MAX + 1), &["901 lines"]);
         check("docs/long.md", &"\n".repeat(LINES_MAX + 1), &[]);
         for host in REGISTRIES {
-            check("scripts/x", &format!("\ncurl https://{host}/x\n"), &["scripts/x:2: names the registry host"]);
+            check("scripts/x", &format!("\ncurl https://{host}/x\n"), &["scripts/x:2: hard-codes the registry host"]);
         }
         check("Cargo.lock", &format!("source = \"registry+https://github.com/rust-lang/{}\"", REGISTRIES[0]), &[]);
     }
