@@ -1,4 +1,4 @@
-//! Our errors as those of the trait.
+//! Converts O3 errors to `object_store` errors.
 
 use object_store::Error as StoreError;
 use object_store::path::Path;
@@ -6,12 +6,12 @@ use ozone_common::{Error, ErrorCode};
 
 const STORE: &str = "ozone";
 
-/// One that is about no key.
+/// Converts an error that does not concern a particular key.
 pub(crate) fn in_store(error: Error) -> StoreError {
     StoreError::Generic { store: STORE, source: error.into() }
 }
 
-/// One that is about a key.
+/// Converts the error of an operation on the key `location`.
 pub(crate) fn at(error: Error, location: &Path) -> StoreError {
     let path = location.to_string();
     match error.code {

@@ -1,17 +1,33 @@
-//! A bucket as an [`ObjectStore`]: for DataFusion, Arrow, Delta Lake and whatever else in Rust is written for that trait, without a gateway in between.
+//! An [`ObjectStore`] implementation for O3 buckets.
 //!
+//! [`Bucket`] gives DataFusion, Arrow, Delta Lake and other users of that trait direct access to a cluster, without a
+//! gateway.
+//!
+//! - An ETag is the key's generation, which changes with every write.
+//! - The parts of a multipart upload can have any length, because they are committed together as one key.
+//!
+//! # Examples
 //! ```no_run
-//! # use std::sync::Arc;
-//! # use ozone_client::{Client, Config, Identity};
-//! # fn example() -> Result<(), ozone_common::Error> {
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! use std::sync::Arc;
+//!
+//! use object_store::path::Path;
+//! use object_store::{ObjectStore, ObjectStoreExt};
+//! use ozone_client::{Client, Config, Identity};
+//! use ozone_common::env::Env;
+//! use ozone_object_store::Bucket;
+//!
 //! let config = Config::new(vec!["127.0.0.1:9862".into()], Identity::User("alice".into()));
-//! let client = Client::connect(config, ozone_common::env::Env::system())?;
-//! let store: Arc<dyn object_store::ObjectStore> = Arc::new(ozone_object_store::Bucket::new(client, "s3v", "warehouse"));
-//! # drop(store);
-//! # Ok(())
-//! # }
+//! let client = Client::connect(config, Env::system())?;
+//! let store: Arc<dyn ObjectStore> = Arc::new(Bucket::new(client.clone(), "s3v", "warehouse"));
+//!
+//! let path = Path::from("notes/hello.txt");
+//! store.put(&path, "hello".into()).await?;
+//! assert_eq!(store.get(&path).await?.bytes().await?, "hello");
+//!
+//! client.shutdown().await;
+//! # Ok(()) }
 //! ```
-//! An ETag is a key's generation: it changes with each write. A multipart upload is written part by part and committed as one key, so parts may have any length.
 
 mod error;
 mod meta;
@@ -38,12 +54,68 @@ use ozone_common::ErrorCode;
 use self::error::{at, in_store};
 use self::upload::Upload;
 
-/// Keys asked for, or deleted, at a time.
+// Compiles the examples of the guide as doctests. They live in this crate because they use both client crates.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/guides/rust-client.md")]
+struct RustClientGuide;
+
+/// Number of keys per list or delete request.
 const PAGE: usize = 1000;
-/// Bound of one step; a transfer may take longer.
+/// Timeout of a single operation. A whole transfer may take longer.
 const STEP: Duration = Duration::from_secs(60);
 
-/// See the module.
+/// An [`ObjectStore`] that stores its objects as keys in one O3 bucket.
+///
+/// An object's path is the name of its key. Cloning is cheap, and clones share the client's connections.
+///
+/// # Examples
+/// List, read, rename and delete objects:
+///
+/// ```no_run
+/// # async fn example(store: ozone_object_store::Bucket) -> Result<(), object_store::Error> {
+/// use futures::TryStreamExt;
+/// use object_store::path::Path;
+/// use object_store::{ObjectStore, ObjectStoreExt};
+///
+/// let mut objects = store.list(Some(&Path::from("events")));
+/// while let Some(object) = objects.try_next().await? {
+///     println!("{}: {} bytes", object.location, object.size);
+/// }
+///
+/// let (from, to) = (Path::from("events/1.parquet"), Path::from("archive/1.parquet"));
+/// assert_eq!(store.get_range(&from, 0..4).await?, "PAR1");
+/// store.rename(&from, &to).await?;
+/// store.delete(&to).await?;
+/// # Ok(()) }
+/// ```
+///
+/// Overwrite an object only if no other writer has changed it:
+///
+/// ```no_run
+/// # async fn example(store: ozone_object_store::Bucket) -> Result<(), object_store::Error> {
+/// use object_store::path::Path;
+/// use object_store::{ObjectStore, PutMode, UpdateVersion};
+///
+/// let path = Path::from("counter");
+/// let created = store.put_opts(&path, "1".into(), PutMode::Create.into()).await?;
+/// let expected = UpdateVersion { e_tag: created.e_tag, version: None };
+/// store.put_opts(&path, "2".into(), PutMode::Update(expected).into()).await?;
+/// # Ok(()) }
+/// ```
+///
+/// Upload an object in concurrent parts:
+///
+/// ```no_run
+/// # async fn example(store: ozone_object_store::Bucket) -> Result<(), object_store::Error> {
+/// use object_store::ObjectStoreExt;
+/// use object_store::path::Path;
+///
+/// let mut upload = store.put_multipart(&Path::from("greeting")).await?;
+/// let parts = vec![upload.put_part("hello, ".into()), upload.put_part("world".into())];
+/// futures::future::try_join_all(parts).await?;
+/// upload.complete().await?;
+/// # Ok(()) }
+/// ```
 #[derive(Clone)]
 pub struct Bucket {
     client: Client,
@@ -51,7 +123,18 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// The bucket of these names. Needs a tokio runtime, as the client does.
+    /// Creates a store for the bucket `/volume/bucket`.
+    ///
+    /// This does not contact the cluster, so a missing bucket is reported by the first operation. Operations need a
+    /// Tokio runtime.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # fn example(client: ozone_client::Client) {
+    /// let store = ozone_object_store::Bucket::new(client, "s3v", "warehouse");
+    /// assert_eq!(store.to_string(), "ozone:/s3v/warehouse");
+    /// # }
+    /// ```
     pub fn new(client: Client, volume: impl Into<String>, bucket: impl Into<String>) -> Self {
         Self { client, address: BucketAddress { volume: volume.into(), bucket: bucket.into() } }
     }
@@ -65,7 +148,7 @@ impl Bucket {
         self.client.info_bucket(&self.context(), request).await.map_err(in_store)
     }
 
-    /// Writes bytes and makes them a key.
+    /// Writes a stream of bytes and commits it as the key `location`.
     async fn store(
         &self,
         location: &Path,
@@ -93,7 +176,7 @@ impl Bucket {
         Ok(PutResult { e_tag: Some(meta::e_tag(made.generation)), version: None, extensions: Default::default() })
     }
 
-    /// Copies a key, and says which generation of it that was.
+    /// Copies a key and returns the generation of the source that was copied.
     async fn copy_key(&self, from: &Path, to: &Path, mode: CopyMode) -> Result<u64> {
         let Opened { meta, more, bytes, generation, .. } = self.open(from, &GetOptions::default()).await?;
         let conditions = match mode {
@@ -106,7 +189,7 @@ impl Bucket {
         Ok(generation)
     }
 
-    /// Deletes a key, unless it was changed or deleted since it was of this generation.
+    /// Deletes a key if it still has the given generation. Succeeds without effect if the key was changed or deleted.
     async fn delete_generation(&self, location: &Path, generation: u64) -> Result<()> {
         let request = om::DeleteKey {
             bucket: Some(self.address.clone()),
@@ -120,7 +203,7 @@ impl Bucket {
         }
     }
 
-    /// Pages of keys that begin with `prefix`, behind `after`.
+    /// Returns a stream of pages of the keys that start with `prefix` and sort after `after`.
     fn pages(&self, prefix: String, after: String) -> BoxStream<'static, Result<om::KeyList>> {
         let this = self.clone();
         stream::try_unfold(Some(Bytes::from(after)), move |after| {
@@ -147,10 +230,10 @@ impl Bucket {
         self.client.list_keys(&self.context(), request).await.map_err(in_store)
     }
 
-    /// Looks a key up, and begins to read it.
+    /// Looks up a key and starts to read it.
     async fn open(&self, location: &Path, options: &GetOptions) -> Result<Opened> {
         let wrong = |error| at(error, location);
-        // A key that is replaced before its first byte came is looked up anew.
+        // If the key is overwritten before its first byte arrives, look it up again.
         for attempt in 0.. {
             let request = om::LookupKey {
                 bucket: Some(self.address.clone()),
@@ -185,21 +268,21 @@ impl Bucket {
             let bytes = stream::iter(first.map(Ok)).chain(rest).boxed();
             return Ok(Opened { meta, generation: info.generation, more: info.meta.unwrap_or_default(), range, bytes });
         }
-        unreachable!("the loop ends with an answer")
+        unreachable!("the retry loop only ends by returning")
     }
 }
 
-/// A key that is being read.
+/// A key that is open for reading.
 struct Opened {
     meta: ObjectMeta,
     generation: u64,
-    /// Headers, the user's metadata, tags.
+    /// The key's HTTP headers, user metadata and tags.
     more: om::ObjectMeta,
     range: Range<u64>,
     bytes: BoxStream<'static, Result<Bytes>>,
 }
 
-/// What keys below a path begin with.
+/// Returns the common prefix of the keys under a path.
 fn below(prefix: Option<&Path>) -> String {
     prefix.filter(|prefix| !prefix.is_root()).map_or_else(String::new, |prefix| format!("{prefix}/"))
 }
@@ -230,7 +313,7 @@ impl ObjectStore for Bucket {
         let length = payload.content_length() as u64;
         let pieces = stream::iter(payload).map(Ok);
         self.store(location, length, pieces, meta, conditions).await.map_err(|error| match error {
-            // What was to be updated is gone: it is not the version that was named either.
+            // The object was deleted, so it no longer has the version that the caller expects.
             object_store::Error::NotFound { path, source } if is_update => {
                 object_store::Error::Precondition { path, source }
             }
@@ -288,7 +371,7 @@ impl ObjectStore for Bucket {
     fn list_with_offset(&self, prefix: Option<&Path>, offset: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
         let pages = self.pages(below(prefix), offset.to_string());
         let keys = |page: om::KeyList| {
-            // Markers of directories are no objects.
+            // Directory markers are not objects.
             let keys = page.keys.into_iter().filter(|info| !info.key.ends_with(b"/"));
             stream::iter(keys.map(|info| meta::of_key(&info)).collect::<Vec<_>>())
         };
@@ -319,7 +402,8 @@ impl ObjectStore for Bucket {
         self.copy_key(from, to, options.mode).await.map(drop)
     }
 
-    /// In one step, unless the bucket keeps versions or the target's directory is missing: then it copies, and deletes what it copied.
+    /// Renames an object atomically. If the bucket is versioned or the target's directory does not exist, this copies
+    /// the object instead and then deletes the generation that it copied.
     async fn rename_opts(&self, from: &Path, to: &Path, options: RenameOptions) -> Result<()> {
         let replace = options.target_mode == RenameTargetMode::Overwrite;
         let request = om::RenameKey {
@@ -332,7 +416,7 @@ impl ObjectStore for Bucket {
         };
         match self.client.rename_key(&self.context(), request).await {
             Ok(_) => Ok(()),
-            // A key that is renamed to itself stays as it is; it only has to be there.
+            // Renaming a key to itself changes nothing, but the key must exist.
             Err(error) if error.code == ErrorCode::NotSupported && from == to => {
                 self.open(from, &GetOptions { head: true, ..GetOptions::default() }).await.map(drop)
             }

@@ -1,4 +1,4 @@
-//! What belongs to an object besides its bytes, in both forms.
+//! Converts object metadata between the types of the OM and of `object_store`.
 
 use std::collections::HashMap;
 
@@ -10,7 +10,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::error::{at, in_store};
 
-/// Headers that have an attribute of their own.
+/// The HTTP headers that have a corresponding [`Attribute`].
 const HEADERS: [(&str, Attribute); 5] = [
     ("cache-control", Attribute::CacheControl),
     ("content-disposition", Attribute::ContentDisposition),
@@ -23,14 +23,14 @@ pub(crate) fn e_tag(generation: u64) -> String {
     format!("{generation:x}")
 }
 
-/// The generation that a version names.
+/// Returns the generation that the ETag of `version` encodes.
 ///
 /// # Errors
-/// `Precondition` where it can be none of ours.
+/// `Precondition` if the ETag is missing or is not a valid generation.
 pub(crate) fn generation(version: &UpdateVersion, location: &Path) -> Result<u64> {
     let named = version.e_tag.as_deref().and_then(|tag| u64::from_str_radix(tag, 16).ok()).filter(|named| *named != 0);
     named.ok_or_else(|| {
-        let text = format!("{version:?} names no version");
+        let text = format!("conditional update failed: {version:?} has no valid ETag");
         at(ozone_common::Error::new(ozone_common::ErrorCode::PreconditionFailed, text), location)
     })
 }
@@ -67,7 +67,7 @@ pub(crate) fn to_object(attributes: &Attributes, tags: &TagSet) -> Result<om::Ob
             other => {
                 let header = HEADERS.iter().find(|(_, known)| known == other).map(|(name, _)| (*name).to_owned());
                 let name = header.ok_or_else(|| Error::NotImplemented {
-                    operation: format!("the attribute {other:?}"),
+                    operation: format!("storing the attribute {other:?}"),
                     implementer: "ozone".into(),
                 })?;
                 headers.insert(name, value.to_string());
@@ -77,7 +77,7 @@ pub(crate) fn to_object(attributes: &Attributes, tags: &TagSet) -> Result<om::Ob
     let decode = |text: &str| {
         let text = text.replace('+', " ");
         let decoded = percent_decode_str(&text).decode_utf8().map(|text| text.into_owned());
-        decoded.map_err(|_| in_store(ozone_common::Error::invalid("a tag is no UTF-8")))
+        decoded.map_err(|error| in_store(ozone_common::Error::invalid(format!("a tag is not valid UTF-8: {error}"))))
     };
     let pairs = tags.encoded().split('&').filter(|pair| !pair.is_empty());
     let tags = pairs.map(|pair| {

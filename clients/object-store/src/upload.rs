@@ -1,4 +1,4 @@
-//! A key written in parts at once, each of any length; it is there when all of them are.
+//! Multipart uploads. Parts of any length are written concurrently and then committed together as one key.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use crate::Bucket;
 use crate::error::{at, in_store};
 
-/// See the module. Parts of one that is given up are freed with the grants that they came from.
+/// A multipart upload in progress. If it is aborted or dropped, its parts are freed when their grants end.
 pub(crate) struct Upload {
     bucket: Bucket,
     info: om::BucketInfo,
@@ -30,11 +30,11 @@ impl Upload {
         Self { bucket, info, location, meta, begun: 0, parts: Arc::default() }
     }
 
-    /// The commit of all parts.
+    /// Builds the request that commits all parts. Fails if a part has not been written completely.
     fn request(&self) -> Result<om::CommitKey> {
         let parts = self.parts.lock();
         if parts.len() != self.begun {
-            let text = format!("{} of {} parts were written", parts.len(), self.begun);
+            let text = format!("cannot complete the upload: only {} of {} parts were written", parts.len(), self.begun);
             return Err(in_store(ozone_common::Error::invalid(text)));
         }
         let mut commit = om::CommitKey { meta: Some(self.meta.clone()), ..om::CommitKey::default() };
@@ -77,7 +77,8 @@ impl MultipartUpload for Upload {
     }
 
     async fn complete(&mut self) -> Result<PutResult> {
-        // cancel-safe: the parts stay, and hold their grants, until the key is there. The OM takes no block twice.
+        // cancel-safe: the upload keeps its parts, and so their grants, until the commit succeeds. A repeated commit is
+        // harmless because the OM accepts each block only once.
         let commit = self.request()?;
         let made = self.bucket.commit(&self.location, commit).await?;
         self.parts.lock().clear();

@@ -1,4 +1,4 @@
-//! The handle that everything else hangs on.
+//! The [`Client`] type, which owns the connections and state that all operations share.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -18,7 +18,9 @@ use crate::read::lease::ReadLeases;
 use crate::scm::Scm;
 use crate::write::WriteBudgets;
 
-/// A connection to a cluster. Clones share it.
+/// A handle to a cluster, and the entry point of this crate.
+///
+/// Cloning is cheap. Clones share connections, block ids and the read cache, so a process normally needs one client.
 #[derive(Clone)]
 pub struct Client {
     pub(crate) inner: Arc<Inner>,
@@ -36,15 +38,30 @@ pub(crate) struct Inner {
     pub excluded: Excluded,
     pub latencies: Latencies,
     pub cache: Option<Cache>,
-    /// Version of the shard map that requests carry; 0 = to be asked for.
+    /// The shard map version that requests carry, or 0 if it must be fetched first.
     pub shard_map: AtomicU64,
 }
 
 impl Client {
-    /// Makes a client. Connections are made when they are needed. Needs a tokio runtime.
+    /// Creates a client. Must be called within a Tokio runtime.
+    ///
+    /// Connections are opened on first use, so this succeeds even if the cluster is unreachable.
     ///
     /// # Errors
-    /// `InvalidArgument`: no address, a malformed one, or tuning out of bounds.
+    /// `InvalidArgument` if there is no OM address, an address is malformed, or a [`Tuning`] setting is out of range.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example() -> Result<(), ozone_common::Error> {
+    /// use ozone_client::{Client, Config, Identity};
+    /// use ozone_common::env::Env;
+    ///
+    /// let om_addresses = vec!["om1:9862".into(), "om2:9862".into(), "om3:9862".into()];
+    /// let client = Client::connect(Config::new(om_addresses, Identity::User("alice".into())), Env::system())?;
+    /// // Use the client, and shut it down after the last commit.
+    /// client.shutdown().await;
+    /// # Ok(()) }
+    /// ```
     pub fn connect(config: Config, env: Env) -> Result<Self, Error> {
         let Config { om_addresses, scm_addresses, identity, tuning, cache_max } = config;
         tuning.validate()?;
@@ -83,16 +100,27 @@ impl Client {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// The container manager's operations.
+    /// Returns the client for the SCM's operations.
     ///
     /// # Errors
-    /// `InvalidArgument` where no address of it is configured.
+    /// `InvalidArgument` if [`Config::scm_addresses`] is empty.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use ozone_client::{CallContext, Client, proto::scm::v1 as scm};
+    /// # async fn example(client: &Client, ctx: &CallContext) -> Result<(), ozone_common::Error> {
+    /// for node in client.scm()?.list_nodes(ctx, scm::ListNodes::default()).await?.nodes {
+    ///     println!("{:?} is {}", node.address, node.health);
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn scm(&self) -> Result<&Scm, Error> {
         self.inner.scm.as_ref().ok_or_else(|| Error::new(ErrorCode::InvalidArgument, "no SCM address is configured"))
     }
 
-    /// Gives unused block ids back and closes connections to datanodes. To be called once all writers have committed:
-    /// nothing that they wrote can be committed any more.
+    /// Returns unused block ids to the OM and closes the connections to datanodes.
+    ///
+    /// Call this after all writes are committed. Data that is still uncommitted can no longer be committed.
     pub async fn shutdown(&self) {
         self.inner.leases.release_all(self).await;
         self.inner.data.close();

@@ -1,4 +1,4 @@
-//! What a client is told: where the cluster is, as whom to speak, and tuning.
+//! Client configuration: the cluster's addresses, the client's identity and tuning settings.
 
 use ozone_common::Error;
 use ozone_common::config::{ByteSize, TimeSpan};
@@ -6,68 +6,82 @@ use ozone_common::limits::{BLOCK_LENGTH_MAX, BYTES_PER_CHECKSUM, FRAME_PAYLOAD_M
 use ozone_common::peer::ClusterSecret;
 use serde::{Deserialize, Serialize};
 
-/// As whom the client speaks.
+/// The identity with which a client connects to the cluster.
 #[derive(Clone, Debug)]
 pub enum Identity {
-    /// A user's program.
+    /// A program that runs as the named user. The name is not authenticated, so a cluster with `security.enabled`
+    /// rejects this identity.
     User(String),
-    /// A gateway, which acts for users that it authenticated.
+    /// A gateway, which authenticates with the cluster secret and acts on behalf of the users that it authenticated.
     Gateway(ClusterSecret),
 }
 
-/// How to reach a cluster.
+/// The configuration of a [`Client`](crate::Client).
+///
+/// # Examples
+/// ```
+/// use ozone_client::{Config, Identity};
+/// use ozone_common::config::ByteSize;
+///
+/// let mut config = Config::new(vec!["127.0.0.1:9862".into()], Identity::User("alice".into()));
+/// config.cache_max = ByteSize::mib(256);
+/// config.tuning.prefetch = 4;
+/// assert!(config.tuning.validate().is_ok());
+/// ```
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Members of the key-space manager, `host:port`.
+    /// Addresses of the OMs, as `host:port`.
     pub om_addresses: Vec<String>,
-    /// Members of the container manager; only [`crate::scm`] needs them.
+    /// Addresses of the SCMs, as `host:port`. Only [`crate::scm`] needs them.
     pub scm_addresses: Vec<String>,
-    /// As whom.
+    /// The identity with which the client connects.
     pub identity: Identity,
-    /// Sizes and times.
+    /// Buffer sizes and timeouts.
     pub tuning: Tuning,
-    /// Memory for bytes that are read again and again; 0 = none are kept.
+    /// Maximum size of the cache for data that is read repeatedly. 0 disables the cache.
     pub cache_max: ByteSize,
 }
 
 impl Config {
-    /// A configuration with the default tuning, and no cache.
+    /// Creates a configuration with the default tuning, no SCM addresses and no read cache.
     pub fn new(om_addresses: Vec<String>, identity: Identity) -> Self {
         Self { om_addresses, scm_addresses: Vec::new(), identity, tuning: Tuning::default(), cache_max: ByteSize(0) }
     }
 }
 
-/// Sizes and times of the data path; the defaults serve.
+/// Buffer sizes and timeouts of the data path. The defaults suit most workloads.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Tuning {
-    /// Bytes of a block; a key of more has several.
+    /// Maximum size of a block. A larger key is split into several blocks.
     pub block_size: ByteSize,
-    /// Bytes of a chunk on its way to the datanodes.
+    /// Size of the chunks in which a block is sent to datanodes.
     pub chunk_size: ByteSize,
-    /// Bytes that one read asks a datanode for.
+    /// Maximum size of one read request to a datanode.
     pub read_size: ByteSize,
-    /// Reads in flight per reader: it holds at most so many times `read_size`.
+    /// Number of read requests in flight per reader. A reader buffers at most `prefetch` times `read_size`.
     pub prefetch: usize,
-    /// Least time a reader waits for a datanode before it asks a second one too,
+    /// Minimum time that a reader waits for a datanode before it sends a hedged request to another replica.
     pub hedge_min: TimeSpan,
-    /// and most.
+    /// Maximum time that a reader waits for a datanode before it sends a hedged request to another replica.
     pub hedge_max: TimeSpan,
-    /// How long a replica may take longer than the first one to take a small block, or than those needed to take a chunk,
+    /// How long a replica may lag behind the others before a writer treats it as failed. It counts from the first
+    /// acknowledgment of a small block, or from the last required acknowledgment of a chunk.
     #[serde(rename = "slow_replica_timeout", alias = "late_replica")]
     pub late_replica: TimeSpan,
-    /// and to make a large block durable.
+    /// How long a replica may lag behind the others in making a large block durable before a writer treats it as
+    /// failed.
     #[serde(rename = "slow_finish_timeout", alias = "late_finish")]
     pub late_finish: TimeSpan,
-    /// Bound of every single step of a stream; a stream as a whole lasts as long as its caller keeps it going.
+    /// Timeout of each step of a streaming read or write. The stream as a whole has no time limit.
     pub step_timeout: TimeSpan,
-    /// How long writers avoid a datanode that failed them.
+    /// How long writers avoid a datanode after it failed a write.
     pub exclude_for: TimeSpan,
-    /// Most block ids held ahead for small blocks.
+    /// Maximum number of ids for small blocks that the client requests in advance.
     pub lease_blocks_max: u32,
-    /// Connecting to a datanode or a manager.
+    /// Timeout for connecting to a datanode, an OM or an SCM.
     pub connect_timeout: TimeSpan,
-    /// Whether datanodes on the client's own host are read from and written to without the network.
+    /// Whether to bypass the network when reading from or writing to a datanode on the same host.
     pub local: bool,
 }
 
@@ -92,32 +106,32 @@ impl Default for Tuning {
 }
 
 impl Tuning {
-    /// Checks the settings as a whole.
+    /// Checks that the settings are in range and consistent with each other.
     ///
     /// # Errors
-    /// `InvalidArgument` that names the setting and what would be right.
+    /// `InvalidArgument` with a message that names the setting and its valid range.
     pub fn validate(&self) -> Result<(), Error> {
         let window = BYTES_PER_CHECKSUM as u64;
         let chunk = self.chunk_size.get();
         if chunk == 0 || chunk > FRAME_PAYLOAD_MAX as u64 || !chunk.is_multiple_of(window) {
-            return Err(Error::invalid("chunk_size: a multiple of 16 KiB from 16 KiB to 4 MiB is needed"));
+            return Err(Error::invalid("chunk_size: must be a multiple of 16 KiB between 16 KiB and 4 MiB"));
         }
         let read = self.read_size.get();
         if read == 0 || read > 64 << 20 || !read.is_multiple_of(window) {
-            return Err(Error::invalid("read_size: a multiple of 16 KiB from 16 KiB to 64 MiB is needed"));
+            return Err(Error::invalid("read_size: must be a multiple of 16 KiB between 16 KiB and 64 MiB"));
         }
         let block = self.block_size.get();
         if block < chunk || block > BLOCK_LENGTH_MAX || !block.is_multiple_of(chunk) {
-            return Err(Error::invalid("block_size: a multiple of chunk_size up to 256 MiB is needed"));
+            return Err(Error::invalid("block_size: must be a multiple of chunk_size and at most 256 MiB"));
         }
         if self.prefetch == 0 || self.prefetch > 64 {
-            return Err(Error::invalid("prefetch: 1 to 64 are possible"));
+            return Err(Error::invalid("prefetch: must be between 1 and 64"));
         }
         if self.lease_blocks_max == 0 || self.lease_blocks_max > 1024 {
-            return Err(Error::invalid("lease_blocks_max: 1 to 1024 are possible"));
+            return Err(Error::invalid("lease_blocks_max: must be between 1 and 1024"));
         }
         if self.hedge_min > self.hedge_max {
-            return Err(Error::invalid("hedge_min: at most hedge_max"));
+            return Err(Error::invalid("hedge_min: must be at most hedge_max"));
         }
         Ok(())
     }

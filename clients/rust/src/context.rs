@@ -1,4 +1,4 @@
-//! What every operation is told besides its arguments.
+//! The [`CallContext`] that every operation takes as its first argument.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,32 +6,46 @@ use std::time::Duration;
 use ozone_rpc::session::CallOptions;
 use tokio::time::Instant;
 
-/// On whose behalf an operation runs, under which id it is logged, and until when.
+/// The request id, user and deadline of an operation.
+///
+/// # Examples
+/// ```no_run
+/// use std::time::Duration;
+///
+/// use ozone_client::CallContext;
+///
+/// let ctx = CallContext::new("nightly-backup", None, Duration::from_secs(30));
+/// // The deadline counts from the creation of the context, so renew it before a later operation.
+/// let commit_ctx = ctx.renewed(Duration::from_secs(30));
+/// ```
 #[derive(Clone, Debug)]
 pub struct CallContext {
-    /// For logs, from the gateway to the disk.
+    /// An id that appears in the logs of every server that handles the operation.
     pub request_id: Arc<str>,
-    /// The user; `None` = the client's own.
+    /// The user on whose behalf the operation runs. `None` means the user of the client's own identity.
     pub user: Option<Arc<str>>,
-    /// A gateway judged by the rules of S3 that this may be done.
+    /// Whether a gateway has already authorized the operation under S3's access rules.
     pub is_judged: bool,
-    /// Until when the outcome is of use. Streams look at it until their first byte; later each step has a bound of its
-    /// own, so that a stream may last as long as its caller keeps it going.
+    /// The time at which the operation fails with `DeadlineExceeded`.
+    ///
+    /// For a stream, the deadline applies until the first byte. After that each step has its own timeout, so the stream
+    /// as a whole has no time limit.
     pub deadline: Instant,
 }
 
 impl CallContext {
-    /// A context that ends in `timeout`.
+    /// Creates a context whose deadline is `timeout` from now.
     pub fn new(request_id: impl Into<Arc<str>>, user: Option<Arc<str>>, timeout: Duration) -> Self {
         Self { request_id: request_id.into(), user, is_judged: false, deadline: Instant::now() + timeout }
     }
 
-    /// The same for what a gateway judged by the rules of S3 and allows: lists of rights have no more say below the volume.
+    /// Marks the operation as authorized by a gateway under S3's access rules. The OM then skips the native ACLs below
+    /// the volume level.
     pub fn judged(self) -> Self {
         Self { is_judged: true, ..self }
     }
 
-    /// The same with `timeout` from now on: for the commit at the end of a long upload.
+    /// Returns a copy whose deadline is `timeout` from now, for example for the commit at the end of a long upload.
     pub fn renewed(&self, timeout: Duration) -> Self {
         Self { deadline: Instant::now() + timeout, ..self.clone() }
     }

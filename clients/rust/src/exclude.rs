@@ -1,4 +1,4 @@
-//! Datanodes that failed a writer: avoided for a while, then tried again.
+//! Tracks the datanodes that failed a write, so that writers avoid them for a while.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -9,28 +9,28 @@ use ozone_rpc::data::Target;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// LIMIT: datanodes remembered, and named to the key-space manager in one request.
+/// LIMIT: maximum number of excluded datanodes. A grant request lists all of them.
 const NODES_MAX: usize = 64;
 
 /// The last failure of a datanode.
 #[derive(Clone, Debug)]
 pub(crate) struct Failure {
     pub node: DatanodeId,
-    /// Where the datanode can be probed, if that is known.
+    /// The address at which the datanode can be probed, if known.
     pub target: Option<Target>,
     pub at: Instant,
     /// The connection broke or could not be made, so a new connection shows that the datanode is back.
     pub is_disconnect: bool,
 }
 
-/// The set. Entries age out, so that a datanode that came back is used again.
+/// The set of datanodes that writers avoid. Entries expire, so that a datanode that has recovered is used again.
 pub struct Excluded {
     keep: Duration,
     failures: Mutex<HashMap<DatanodeId, Failure>>,
 }
 
 impl Excluded {
-    /// An empty set whose entries last for `keep`.
+    /// Creates an empty set whose entries expire after `ttl`.
     pub fn new(keep: Duration) -> Self {
         Self { keep, failures: Mutex::default() }
     }
@@ -39,12 +39,12 @@ impl Excluded {
         failure.at.elapsed() < self.keep
     }
 
-    /// Avoids a datanode from now on.
+    /// Excludes a datanode until its entry expires.
     pub fn add(&self, node: DatanodeId) {
         self.insert(Failure { node, target: None, at: Instant::now(), is_disconnect: false });
     }
 
-    /// Avoids a datanode that failed a request, until it ages out or a probe finds it restarted.
+    /// Excludes a datanode that failed a request, until its entry expires or a probe finds that it has restarted.
     pub(crate) fn add_failed(&self, target: &Target, is_disconnect: bool) {
         self.insert(Failure { node: target.datanode, target: Some(target.clone()), at: Instant::now(), is_disconnect });
     }
@@ -60,25 +60,25 @@ impl Excluded {
         failures.insert(new.node, new);
     }
 
-    /// Stops avoiding a datanode.
+    /// Stops excluding a datanode.
     pub(crate) fn remove(&self, node: DatanodeId) {
         self.failures.lock().remove(&node);
     }
 
-    /// Whether it is avoided now.
+    /// Returns whether a datanode is currently excluded.
     pub fn contains(&self, node: DatanodeId) -> bool {
         let failures = self.failures.lock();
         !failures.is_empty() && failures.get(&node).is_some_and(|failure| self.lasts(failure))
     }
 
-    /// All that are avoided now, in order of their ids.
+    /// Returns the currently excluded datanodes, sorted by id.
     pub fn now(&self) -> Vec<DatanodeId> {
         let mut nodes: Vec<_> = self.failures().iter().map(|failure| failure.node).collect();
         nodes.sort_unstable();
         nodes
     }
 
-    /// Returns the datanodes that are avoided now, the most recent failure first.
+    /// Returns the failures of the currently excluded datanodes, most recent first.
     pub(crate) fn failures(&self) -> Vec<Failure> {
         let mut all: Vec<_> = self.failures.lock().values().filter(|failure| self.lasts(failure)).cloned().collect();
         all.sort_unstable_by_key(|failure| (Reverse(failure.at), failure.node));

@@ -24,26 +24,26 @@ use crate::write::FileWriter;
 /// The window of a narrow transfer. Reads of this size use the datanode's bulk connection, so small requests do not
 /// queue behind them, and they need no shared-memory slot.
 pub const NARROW: u64 = 96 << 10;
-/// Bytes over which speed is measured. A transfer of at most this length is too short to prove its speed.
+/// Number of bytes over which speed is measured. A transfer of at most this length is too short to measure.
 const SAMPLE: u64 = 1 << 20;
-/// Each loss of the window doubles the sample that earns it back, up to this, so that bursty clients do not flap.
+/// Maximum sample size. The sample doubles each time a transfer loses its window, so that bursty clients do not flap.
 const SAMPLE_MAX: u64 = 64 << 20;
-/// Bytes per second from which a transfer gets a window.
+/// Rate, in bytes per second, at or above which a transfer gets a window.
 const RATE_FAST: u64 = 4 << 20;
-/// Bytes per second below which a transfer loses its window while memory is scarce.
+/// Rate, in bytes per second, below which a transfer loses its window while memory is scarce.
 const RATE_SLOW: u64 = 2 << 20;
-/// Bytes per second below which a transfer loses its window in any case, measured over [`LONG_WAIT`]. A wide writer
-/// would add to its open block too rarely at this rate.
+/// Rate, in bytes per second over [`LONG_WAIT`], below which a transfer always loses its window. At this rate a wide
+/// writer would append to its open block too rarely.
 const RATE_CRAWL: u64 = 512 << 10;
 const LONG_WAIT: Duration = Duration::from_secs(10);
-/// Bytes that a transfer which was narrow must move with a window before its socket gets large buffers.
+/// Number of bytes that a formerly narrow transfer must move with a window before its socket gets large buffers.
 const PROBATION: u64 = 16 << 20;
-/// How long a new transfer waits for the window of another fast one before it starts narrow.
+/// How long a new transfer waits for another fast transfer to release a window, before it starts narrow.
 const WINDOW_PATIENCE: Duration = Duration::from_secs(1);
 /// How often [`Flow::receive`] returns while a narrow transfer waits.
 const NARROW_TICK: Duration = Duration::from_secs(5);
 
-/// The memory of one transfer. Its reader or writer must follow [`Flow::window`].
+/// The memory allowance of one transfer. The transfer's reader or writer must stay within [`Flow::window`].
 pub struct Flow {
     memory: Memory,
     _admitted: Reservation,
@@ -51,23 +51,23 @@ pub struct Flow {
     window: Option<Window>,
     slow: Option<Slow>,
     pacing: Option<Arc<Pacing>>,
-    /// Bytes moved, and time waited for the client, in the current sample.
+    /// Bytes transferred, and time spent waiting for the client, in the current sample.
     moved: u64,
     waited: Duration,
-    /// The sample that earns a window.
+    /// Number of bytes that the transfer must move at a fast rate to get a window.
     sample: u64,
     probation: u64,
-    /// Of downloads: since when the client has had bytes to take.
+    /// For a download, the time since which sent bytes have been waiting for the client to receive them.
     sending_since: Option<Instant>,
     recheck: Option<Pin<Box<Sleep>>>,
 }
 
 impl Memory {
-    /// Opens a transfer that needs `wanted` bytes of buffers to run at full speed. To be called in the task of the
-    /// client's connection.
+    /// Opens a transfer that needs `desired_window` bytes of buffers to run at full speed. Call this in the task that
+    /// serves the client's connection.
     ///
     /// # Errors
-    /// `Overloaded` if too many transfers stay open.
+    /// `Overloaded` if the number of open transfers stays at its limit for too long.
     pub async fn flow(&self, wanted: u64) -> Result<Flow, Error> {
         let _admitted = self.admit_transfer().await?;
         let is_crowded = self.is_crowded();
@@ -97,18 +97,20 @@ impl Memory {
 }
 
 impl Flow {
-    /// Returns the bytes that the transfer may buffer now.
+    /// Returns the number of bytes that the transfer may currently buffer.
     pub fn window(&self) -> u64 {
         self.window.as_ref().map_or(NARROW, |window| window.bytes)
     }
 
-    /// Returns whether the transfer has to do with one small buffer.
+    /// Returns whether the transfer is limited to one small buffer.
     pub fn is_narrow(&self) -> bool {
         self.window.is_none() && self.wanted > NARROW
     }
 
-    /// Waits for the next bytes of an upload, which the caller reports with [`Flow::received`]. Returns `None` from time
-    /// to time while the client is silent, so that the caller can shrink its buffers and then call this again.
+    /// Waits for the next bytes of an upload. The caller then reports their number with [`Flow::received`].
+    ///
+    /// Returns `None` periodically while the client is idle, so that the caller can shrink its buffers and call this
+    /// again.
     pub async fn receive<T>(&mut self, next: impl Future<Output = T>) -> Option<T> {
         let since = Instant::now();
         let outcome = timeout(if self.slow.is_some() { NARROW_TICK } else { STALL }, next).await.ok();
@@ -122,7 +124,7 @@ impl Flow {
     /// Waits for `next` like [`Flow::receive`], and keeps `writer` within the window meanwhile.
     ///
     /// # Errors
-    /// Those of the writer.
+    /// Any error of [`FileWriter::set_narrow`].
     pub async fn receive_for<T>(&mut self, writer: &mut FileWriter, next: impl Future<Output = T>) -> Result<T, Error> {
         let mut next = std::pin::pin!(next);
         loop {
@@ -139,8 +141,8 @@ impl Flow {
         self.evaluate();
     }
 
-    /// Returns `Ready` when the connection accepts the next bytes of a download, which the caller reports with
-    /// [`Flow::sent`]. The window may have shrunk whatever this returns.
+    /// Returns `Ready` when the connection can accept the next bytes of a download. The caller then reports their
+    /// number with [`Flow::sent`]. The window may have shrunk, regardless of the result.
     pub fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.pacing.as_ref().is_none_or(|pacing| pacing.is_writable()) {
             self.still_sending();
@@ -162,7 +164,7 @@ impl Flow {
         self.sending_since = Some(Instant::now());
     }
 
-    /// Records that the client has not taken the last bytes of a download until now.
+    /// Records that the client has still not received the bytes that were last sent.
     pub fn still_sending(&mut self) {
         if let Some(since) = &mut self.sending_since {
             let now = Instant::now();
@@ -206,7 +208,7 @@ impl Flow {
     }
 
     fn narrow(&mut self) {
-        // ORDER: a transfer that is woken for the returned window must already see this one as slow.
+        // ORDER: count this transfer as slow before releasing its window, so that the woken waiter sees the new count.
         self.slow.get_or_insert_with(|| self.memory.count_slow());
         if self.window.take().is_some() {
             (self.sample, self.probation) = ((2 * self.sample).min(SAMPLE_MAX), PROBATION);
@@ -241,7 +243,7 @@ mod tests {
         Memory::new(ByteSize::mib(mib), Duration::from_millis(1), metrics::Counter::noop())
     }
 
-    /// Lets the client move `bytes` in `ms` and returns the window afterwards.
+    /// Simulates a client that transfers `bytes` in `ms` milliseconds, and returns the resulting window.
     fn run(flow: &mut Flow, bytes: u64, ms: u64) -> u64 {
         flow.waited += Duration::from_millis(ms);
         flow.received(bytes as usize);
@@ -279,7 +281,7 @@ mod tests {
         drop(memory.reserve(512 * MIB).await.unwrap());
         let mut fast = memory.flow(WANTED).await.unwrap();
         assert_eq!([fast.window(), run(&mut fast, MIB, 1)], [NARROW, WANTED]);
-        assert_eq!(memory.flow(MIB).await.unwrap().window(), MIB, "a short transfer need not prove its speed");
+        assert_eq!(memory.flow(MIB).await.unwrap().window(), MIB, "a short transfer gets a window without a sample");
         drop(stalled);
         assert_eq!(memory.flow(WANTED).await.unwrap().window(), WANTED);
     }

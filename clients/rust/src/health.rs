@@ -1,4 +1,4 @@
-//! The status server of a gateway, which is ready while the OM answers it.
+//! The HTTP status server of a gateway. It reports the gateway as ready while the OM responds.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,13 +11,13 @@ use tokio_util::sync::CancellationToken;
 use crate::proto::om::v1::Status;
 use crate::{CallContext, Client};
 
-/// How often the OM is asked whether it answers, and how long that may take.
+/// Interval and timeout of the OM health probe.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Serves metrics and health until `shutdown`.
+/// Serves metrics and health checks on `listener` until `shutdown` is cancelled.
 pub async fn serve(listener: TcpListener, client: Client, shutdown: CancellationToken) {
-    let reasons = Arc::new(Mutex::new(vec!["the OM has not answered yet".to_owned()]));
+    let reasons = Arc::new(Mutex::new(vec!["waiting for the first response from the OM".to_owned()]));
     let told = reasons.clone();
     let status = status_http::serve(listener, Arc::new(move || told.lock().clone()), shutdown.clone());
     let probe = shutdown.run_until_cancelled(async {
@@ -25,12 +25,12 @@ pub async fn serve(listener: TcpListener, client: Client, shutdown: Cancellation
             let ctx = CallContext::new("probe", None, PROBE_TIMEOUT);
             *reasons.lock() = match client.om_status(&ctx, Status {}).await {
                 Ok(_) => Vec::new(),
-                Err(error) => vec![format!("the OM does not answer: {error}")],
+                Err(error) => vec![format!("the OM health probe failed: {error}")],
             };
             tokio::time::sleep(PROBE_INTERVAL).await;
         }
     });
     if let (Err(error), _) = tokio::join!(status, probe) {
-        tracing::error!(%error, "the status server failed");
+        tracing::error!(%error, "the gateway's HTTP status server failed; metrics and health checks are unavailable");
     }
 }

@@ -1,16 +1,19 @@
-//! Block ids held ahead, so that a small PUT asks nobody for one.
+//! The lease pool: block ids that are acquired in advance, so that a small PUT needs no request to get one.
 //!
-//! A *grant* of the OM names ranges of block ids, each in one container, with a token to write them. The pool uses the
-//! ranges of a grant in turn, renews grants that are in use, and fetches the next grant before the last is spent. All
-//! writers of a process share it.
+//! A *grant* from the OM contains ranges of block ids, each in one container, and tokens to write them. The pool uses
+//! the ranges of a grant round-robin, renews the grants that are in use, and acquires the next grant before the current
+//! one is exhausted. All writers of a client share the pool.
 //!
 //! ```text
-//!   acquire ──▶ ids left ── take ──▶ BlockLease (a writer's) ──▶ block written ──▶ committed by the caller
-//!                  │ half its life is over: renew if used since, else release
-//!                  └ spent, and no writer holds an id: release, which frees the ids that were not committed
+//!   acquire ──▶ ids left ── take ──▶ BlockLease (held by a writer) ──▶ block written ──▶ committed by the caller
+//!                  │ half of the TTL has passed: renew if used since the last renewal, otherwise release
+//!                  └ exhausted, and no writer holds an id: release, which frees the ids that were not committed
 //! ```
-//! Invariants: an id is handed out once; a range whose datanodes are avoided, or whose token is about to end, is not used;
-//! a grant is never released while a writer holds one of its ids.
+//!
+//! Invariants:
+//! - Each id is handed out once.
+//! - A range is not used if one of its datanodes is excluded or if its token is about to expire.
+//! - A grant is never released while a writer holds one of its ids.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -39,40 +42,42 @@ use crate::exclude::Excluded;
 use crate::locate::targets;
 use crate::placement::is_outage;
 
-/// A token that ends within this is not used to begin a block.
+/// A token that expires within this time is not used to start a block.
 const TOKEN_MARGIN_MS: u64 = 5_000;
-/// One attempt to get a grant; waiting writers go on asking until their own deadlines.
+/// Timeout of one attempt to acquire a grant. Waiting writers retry until their own deadlines.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Ids asked for at first; every further grant of a class is twice as large, up to its limit.
+/// Number of ids in the first grant of a class. Each further grant is twice as large, up to the class's limit.
 const SMALL_FIRST: u32 = 16;
 const LARGE_FIRST: u32 = 1;
-/// LIMIT: large ids held ahead. A grant that lasts longer than [`LARGE_GROW_WITHIN`] halves the next one, down to
-/// [`LARGE_STEADY`].
+/// LIMIT: maximum number of ids in a grant for large blocks. If a grant lasts longer than [`LARGE_GROW_WITHIN`], the
+/// next one is half as large, down to [`LARGE_STEADY`].
 const LARGE_MAX: u32 = 64;
 const LARGE_STEADY: u32 = 4;
 const LARGE_GROW_WITHIN: Duration = Duration::from_secs(1);
 /// Time between two checks for grants to renew or release.
 const TICK: Duration = Duration::from_secs(1);
-/// A failed renewal is repeated after this.
+/// Delay before a failed renewal is retried.
 const RENEW_RETRY: Duration = Duration::from_secs(5);
-/// LIMIT: renewals and releases in flight.
+/// LIMIT: maximum number of renewal and release requests in flight.
 const CALLS_MAX: usize = 256;
-/// How long writers wait from the start of an outage of datanodes, which covers a quick restart. Later ones fail at once.
+/// How long after the start of a datanode outage writers keep waiting, which covers a quick restart. After that,
+/// writers fail immediately.
 const OUTAGE_WAIT: Duration = Duration::from_secs(2);
-/// During an outage, the OM is asked at most this often for each class.
+/// Minimum interval between the grant requests of a class during an outage.
 const OUTAGE_POLL: Duration = Duration::from_millis(100);
-/// Refusals further apart than this belong to different outages.
+/// Failed attempts that are further apart than this belong to different outages.
 const OUTAGE_GAP: Duration = Duration::from_secs(10);
 
-/// Which ids are alike.
+/// The size class of a block. Small and large blocks use separate grants.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Size {
-    /// Blocks of one frame.
+    /// Blocks that are sent in one frame.
     Small,
-    /// Blocks of chunks.
+    /// Blocks that are streamed in chunks.
     Large,
 }
 
+/// Block ids of the same class are interchangeable.
 type Class = (Replication, Size);
 
 struct Grant {
@@ -80,7 +85,7 @@ struct Grant {
     holder: ClientId,
     min_replicas: usize,
     max_length: u64,
-    /// Ids in writers' hands.
+    /// Number of [`GrantHold`]s on this grant.
     held: AtomicUsize,
     /// Whether an id was taken since the last renewal.
     used: AtomicBool,
@@ -95,18 +100,18 @@ struct Range {
     token: Token,
     replicas: Arc<[Target]>,
     members: Arc<[Bytes]>,
-    /// There was no choice: used although its datanodes are avoided.
+    /// The range is used although some of its datanodes are excluded, because there was no alternative.
     forced: bool,
 }
 
 struct Live {
     grant: Arc<Grant>,
     renew_at: Instant,
-    /// It was spent and unheld at the last tick.
+    /// At the last tick, the grant was exhausted and no writer held it.
     was_idle: bool,
 }
 
-/// A failed attempt to get a grant.
+/// A failed attempt to acquire a grant.
 #[derive(Clone)]
 struct Refusal {
     error: Error,
@@ -130,24 +135,24 @@ type Acquiring = Shared<BoxFuture<'static, Result<(), Refusal>>>;
 struct ClassState {
     ranges: VecDeque<Range>,
     grants: Vec<Live>,
-    /// Ids to ask for next time.
+    /// Number of ids in the latest request, from which the size of the next request is derived.
     want: u32,
     acquiring: Option<Acquiring>,
-    /// When the last attempt began, and its failure.
+    /// The start time of the last attempt, and its failure if it failed.
     asked_at: Option<Instant>,
     refusal: Option<Refusal>,
 }
 
-/// The pool.
+/// A client's supply of block ids, which it acquires from the OM in grants.
 pub struct LeasePool {
     small_max: u32,
     classes: Mutex<BTreeMap<Class, ClassState>>,
-    /// Whether any class has a refusal.
+    /// Whether the last attempt of any class failed.
     has_refusal: AtomicBool,
     keeper: Mutex<Option<DropGuard>>,
 }
 
-/// One block id in a writer's hands.
+/// One block id that a writer has taken from the pool, with the container's replicas and a write token.
 pub(crate) struct BlockLease {
     pub block: BlockId,
     pub epoch: u32,
@@ -156,12 +161,12 @@ pub(crate) struct BlockLease {
     pub members: Arc<[Bytes]>,
     pub min_replicas: usize,
     pub max_length: u64,
-    /// See [`Range::forced`].
+    /// See [`IdRange::forced`].
     pub forced: bool,
     pub hold: GrantHold,
 }
 
-/// Keeps a grant from ending while blocks of it are not committed.
+/// Keeps a grant alive while it has uncommitted blocks.
 pub(crate) struct GrantHold(Arc<Grant>);
 
 impl GrantHold {
@@ -169,7 +174,7 @@ impl GrantHold {
         self.0.id
     }
 
-    /// Another hold on the same grant.
+    /// Returns another hold on the same grant.
     pub(crate) fn share(&self) -> Self {
         self.0.held.fetch_add(1, Ordering::AcqRel);
         Self(self.0.clone())
@@ -212,7 +217,7 @@ impl ClassState {
             forced: range.forced,
             hold: GrantHold(range.grant.clone()),
         };
-        // The range moves behind the others of its grant, so that concurrent blocks go to different disks.
+        // Move the range to the end of its grant's ranges, so that concurrent blocks go to different disks.
         let others = self.ranges.range(at + 1..).take_while(|range| range.grant.id == lease.hold.id()).count();
         (at..at + others).for_each(|index| self.ranges.swap(index, index + 1));
         Some(lease)
@@ -220,7 +225,7 @@ impl ClassState {
 }
 
 impl LeasePool {
-    /// An empty pool that holds up to `small_max` ids of small blocks per replication.
+    /// Creates an empty pool whose grants for small blocks contain at most `small_max` ids.
     pub fn new(small_max: u32) -> Self {
         Self { small_max, classes: Mutex::default(), has_refusal: AtomicBool::new(false), keeper: Mutex::default() }
     }
@@ -228,8 +233,9 @@ impl LeasePool {
     /// Returns an id for a new block, waiting for one until the context's deadline.
     ///
     /// # Errors
-    /// The OM's error: at once if it is final, after [`OUTAGE_WAIT`] if datanodes are down, else at the deadline. For
-    /// shards an outage is returned at once, because their writer falls back on full copies.
+    /// The OM's error. It is returned immediately if it is not retryable, after [`OUTAGE_WAIT`] if datanodes are down,
+    /// and otherwise at the deadline. For erasure-coded blocks an outage is returned immediately, because the writer
+    /// falls back to replication.
     pub(crate) async fn take(
         &self,
         client: &Client,
@@ -246,9 +252,10 @@ impl LeasePool {
                 let class = classes.entry((replication, size)).or_default();
                 let lease = class.take(holder, &inner.excluded, now_ms);
                 if let Some(lease) = lease {
-                    // Small ids are fetched ahead; a large one costs one call per block of 256 MiB.
+                    // Prefetch only ids for small blocks. A large block of up to 256 MiB can afford to wait for one
+                    // call.
                     if size == Size::Small && class.acquiring.is_none() && class.ids_left() < class.want / 4 {
-                        // Goes on by itself; whoever needs its outcome finds it in the class.
+                        // The task continues in the background, and later callers find its future in the class.
                         drop(self.acquire(client, class, replication, size));
                     }
                     return Ok(lease);
@@ -265,7 +272,8 @@ impl LeasePool {
                 Ok(Ok(())) => continue,
                 Ok(Err(refusal)) => refusal,
                 Err(_) => {
-                    let late = || Error::new(ErrorCode::DeadlineExceeded, "the OM granted no block ids in time");
+                    let late =
+                        || Error::new(ErrorCode::DeadlineExceeded, "timed out waiting for the OM to grant block ids");
                     return Err(last_error.unwrap_or_else(late));
                 }
             };
@@ -284,12 +292,13 @@ impl LeasePool {
         }
     }
 
-    /// Returns whether the last attempt to get a grant failed for any class.
+    /// Returns whether the last attempt to acquire a grant failed for any class.
     pub(crate) fn has_refusal(&self) -> bool {
         self.has_refusal.load(Ordering::Relaxed)
     }
 
-    /// Waits like [`LeasePool::take`] if the last attempt to get a grant of this class failed. The id stays unused.
+    /// Waits like [`LeasePool::take`] if the last attempt to acquire a grant of this class failed. The id that it takes
+    /// stays unused.
     pub(crate) async fn await_ids(
         &self,
         client: &Client,
@@ -301,7 +310,7 @@ impl LeasePool {
         if is_refused { self.take(client, ctx, replication, size).await.map(drop) } else { Ok(()) }
     }
 
-    /// Begins to get a grant, in a task of its own: whoever waits for it may go away.
+    /// Starts to acquire a grant. This runs in its own task, because the writers that wait for it may be cancelled.
     fn acquire(&self, client: &Client, class: &mut ClassState, replication: Replication, size: Size) -> Acquiring {
         let previous = class.asked_at.replace(Instant::now());
         let is_busy = class.refusal.is_none() && previous.is_some_and(|at| at.elapsed() < LARGE_GROW_WITHIN);
@@ -332,20 +341,22 @@ impl LeasePool {
             pool.keep(&owned);
             outcome
         });
-        let interrupted = |error| Err(Refusal::new(Error::internal(format!("getting block ids: {error}")), None));
+        let interrupted = |error| {
+            Err(Refusal::new(Error::internal(format!("the task that acquires block ids failed: {error}")), None))
+        };
         let acquiring = task.map(move |joined| joined.unwrap_or_else(interrupted)).boxed().shared();
         class.acquiring = Some(acquiring.clone());
         acquiring
     }
 
-    /// No block of this container is begun any more: it was closed, or lost a replica.
+    /// Discards the unused ids of a container, because it was closed or has lost a replica.
     pub(crate) fn forget(&self, container: ContainerId) {
         for class in self.classes.lock().values_mut() {
             class.ranges.retain(|range| range.container != container);
         }
     }
 
-    /// Starts the task that renews, once.
+    /// Starts the renewal task unless it is already running.
     fn keep(&self, client: &Client) {
         let mut keeper = self.keeper.lock();
         if keeper.is_none() {
@@ -356,7 +367,8 @@ impl LeasePool {
         }
     }
 
-    /// Returns the grants to renew (true) and to release (false), the former first. The ids of the latter leave the pool.
+    /// Returns the grants to renew (`true`), followed by the grants to release (`false`). Removes the ids of the latter
+    /// from the pool.
     fn due(&self, now: Instant) -> Vec<(Class, u64, bool)> {
         let mut due = Vec::new();
         for (key, ClassState { ranges, grants, .. }) in self.classes.lock().iter_mut() {
@@ -366,7 +378,7 @@ impl LeasePool {
                 let id = live.grant.id;
                 let (is_held, has_ids) = (live.grant.held.load(Ordering::Acquire) > 0, unspent.contains(&id));
                 if !is_held && !has_ids {
-                    // One tick of grace lets a commit arrive whose caller has already given up waiting.
+                    // Wait one more tick, because a commit may still be in flight after its caller timed out.
                     if std::mem::replace(&mut live.was_idle, true) {
                         due.push((*key, id, false));
                     }
@@ -385,7 +397,7 @@ impl LeasePool {
         due
     }
 
-    /// Takes a renewed grant's expiry and tokens.
+    /// Stores the next renewal time and the new tokens of a renewed grant.
     fn renewed(&self, key: Class, grant: &om::Grant, renew_at: Instant) {
         if let Some(class) = self.classes.lock().get_mut(&key) {
             for live in class.grants.iter_mut().filter(|live| live.grant.id == grant.id) {
@@ -393,7 +405,7 @@ impl LeasePool {
             }
             for range in class.ranges.iter_mut().filter(|range| range.grant.id == grant.id) {
                 let fresh = grant.ranges.iter().find(|fresh| fresh.container == range.container.get());
-                // A raised epoch means that the container lost a replica: its ids are not used any more.
+                // A higher epoch means that the container has lost a replica, so stop using its ids.
                 match fresh.and_then(|fresh| fresh.token.clone().filter(|_| fresh.epoch == range.epoch)) {
                     Some(token) => range.token = token,
                     None => range.next = range.end,
@@ -409,7 +421,7 @@ impl LeasePool {
         }
     }
 
-    /// Gives everything back. Blocks written under these grants must have been committed.
+    /// Releases all grants. Blocks that were written under them must already be committed.
     pub(crate) async fn release_all(&self, client: &Client) {
         self.keeper.lock().take();
         let classes = std::mem::take(&mut *self.classes.lock());
@@ -419,7 +431,7 @@ impl LeasePool {
     }
 }
 
-/// When to look at a grant that ends at `expires_ms`.
+/// Returns the time at which to renew or release a grant: halfway between now and `expires_ms`.
 fn half_life(expires_ms: u64, now_ms: u64) -> Instant {
     let left = Duration::from_millis(expires_ms.saturating_sub(now_ms).min(24 * 3600 * 1000));
     Instant::now() + (left / 2).max(TICK)
@@ -456,7 +468,7 @@ impl Client {
         let ranges = grant.ranges.into_iter().map(|range| range_of(range, &shared, forced));
         let ranges = ranges.collect::<Result<Vec<Range>, Error>>()?;
         if ranges.is_empty() {
-            return Err(Error::internal("the OM granted no blocks"));
+            return Err(Error::internal("the OM returned a grant without block ids"));
         }
         let renew_at = half_life(grant.expires_ms, inner.env.clock.now_ms());
         Ok((Live { grant: shared, renew_at, was_idle: false }, ranges))
@@ -464,8 +476,8 @@ impl Client {
 
     async fn release(&self, ctx: &CallContext, grant: u64) {
         if let Err(error) = self.release_grant(ctx, om::ReleaseGrant { grant }).await {
-            // It expires by itself.
-            tracing::debug!(grant, error = %error, "grant not released");
+            // The grant will expire on its own.
+            tracing::debug!(grant, error = %error, "failed to release a grant; it will expire instead");
         }
     }
 
@@ -481,7 +493,7 @@ impl Client {
                 self.inner.leases.renewed(key, &renewed, renew_at);
             }
             Err(error) => {
-                tracing::warn!(grant, error = %error, "grant not renewed");
+                tracing::warn!(grant, error = %error, "failed to renew a grant; writes that use it fail if it expires");
                 if error.code == ErrorCode::GrantExpired {
                     self.inner.leases.ended(key, grant);
                 }
@@ -496,7 +508,7 @@ fn range_of(range: BlockRange, grant: &Arc<Grant>, forced: bool) -> Result<Range
         return Err(Error::new(
             ErrorCode::InsufficientDatanodes,
             format!(
-                "container {} has {} datanodes; {} are needed",
+                "cannot write to container {}: it has {} datanodes, but at least {} are required",
                 range.container,
                 replicas.len(),
                 grant.min_replicas
@@ -508,7 +520,7 @@ fn range_of(range: BlockRange, grant: &Arc<Grant>, forced: bool) -> Result<Range
         grant: grant.clone(),
         container: container_id(range.container)?,
         next: range.first_local,
-        end: end.ok_or_else(|| Error::invalid("a granted range goes beyond its container"))?,
+        end: end.ok_or_else(|| Error::invalid("the OM granted block ids that exceed a container's id range"))?,
         epoch: range.epoch,
         token: required(range.token, "token")?,
         members: replicas.iter().map(|replica| Bytes::copy_from_slice(replica.datanode.as_bytes())).collect(),
@@ -517,7 +529,7 @@ fn range_of(range: BlockRange, grant: &Arc<Grant>, forced: bool) -> Result<Range
     })
 }
 
-/// Renews and releases grants for as long as the client lives.
+/// Renews and releases grants until the client is dropped.
 async fn keep_grants(inner: Weak<Inner>) {
     loop {
         tokio::time::sleep(TICK).await;

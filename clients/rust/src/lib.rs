@@ -1,16 +1,71 @@
-//! The client library: volumes, buckets, keys and their data path.
+//! The native client of O3. It manages volumes, buckets and keys through the OM, and reads and writes data directly on
+//! datanodes.
 //!
-//! Gateways, the command line and benchmarks reach the cluster through [`Client`]; nobody else knows pipelines, grants,
-//! checksums, hedges and retries.
+//! The client handles block allocation, checksums, hedged reads, failover and retries. The gateways, the command line
+//! and the benchmarks all use it. It needs a Tokio runtime and network access to the OM and to every datanode.
 //!
-//! - [`meta`]: one typed method per operation of the key-space manager; [`scm`]: the container manager's for admins.
-//! - [`write`]: bytes to blocks on all replicas ([`KeyWriter`]), committed by the caller afterwards.
-//!   A file that others read meanwhile is written by a [`FileWriter`].
-//! - [`read`]: blocks to verified bytes ([`KeyReader`]).
-//! - [`fs`]: buckets as a filesystem.
-//! - [`health`], [`memory`]: what a gateway tells of itself, and the bound on what it holds.
-//! - [`flow`]: matches the buffers of a transfer to the speed of its client.
-//! - [`lease`]: block ids held ahead; [`exclude`]: datanodes that writers avoid for a while.
+//! # Examples
+//! Write a key and read it back:
+//!
+//! ```no_run
+//! use std::time::Duration;
+//!
+//! use ozone_client::proto::om::v1 as om;
+//! use ozone_client::{CallContext, Client, Config, Identity};
+//! use ozone_common::env::Env;
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), ozone_common::Error> {
+//!     let config = Config::new(vec!["127.0.0.1:9862".into()], Identity::User("alice".into()));
+//!     let client = Client::connect(config, Env::system())?;
+//!     let ctx = CallContext::new("example", None, Duration::from_secs(30));
+//!     let address = om::BucketAddress { volume: "s3v".into(), bucket: "photos".into() };
+//!
+//!     // Store the data, then commit it to make the key visible.
+//!     let bucket = client.info_bucket(&ctx, om::InfoBucket { address: Some(address.clone()) }).await?;
+//!     let mut writer = client.writer(&ctx, &bucket, None)?;
+//!     writer.write("hello".into()).await?;
+//!     let request = om::CommitKey { bucket: Some(address.clone()), key: "greeting".into(), ..Default::default() };
+//!     let (request, _hold) = writer.finish().await?.into_commit(request);
+//!     client.commit_key(&ctx, request).await?;
+//!
+//!     // Look up the key, then stream its data.
+//!     let request = om::LookupKey {
+//!         bucket: Some(address.clone()),
+//!         key: "greeting".into(),
+//!         want_data: true,
+//!         ..Default::default()
+//!     };
+//!     let found = client.lookup_key(&ctx, request).await?;
+//!     let length = found.info.as_ref().map_or(0, |info| info.length);
+//!     let mut reader = client.reader(&ctx, &address, &found, 0..length)?;
+//!     while let Some(bytes) = reader.next().await? {
+//!         println!("{bytes:?}");
+//!     }
+//!
+//!     client.shutdown().await;
+//!     Ok(())
+//! }
+//! ```
+//!
+//! # Where to start
+//!
+//! | Task | API |
+//! | --- | --- |
+//! | Connect to a cluster | [`Client::connect`], [`Config`] |
+//! | Manage volumes and buckets | [`Client::create_volume`], [`Client::create_bucket`] |
+//! | Write a key | [`Client::writer`], [`Client::commit_key`] |
+//! | Read a key | [`Client::lookup_key`], [`Client::reader`] |
+//! | List, rename and delete keys | [`Client::list_keys`], [`Client::rename_key`], [`Client::delete_key`] |
+//! | Use files and directories | [`fs::FileSystem`], [`FileWriter`] |
+//! | Administer datanodes and containers | [`Client::scm`] |
+//!
+//! Gateways also use [`memory`] to limit their buffers, [`flow`] to match buffers to the speed of each transfer, and
+//! [`health`] to report readiness. Writers use [`lease`] and [`exclude`] internally.
+//!
+//! # Errors
+//! Operations fail with an [`ozone_common::Error`]. Match on its `code`, because messages can change. The client
+//! retries overload and safe mode errors until the deadline of the [`CallContext`].
 
 pub mod client;
 pub mod config;
@@ -28,7 +83,7 @@ pub mod read;
 pub mod scm;
 pub mod write;
 
-/// The messages that operations take and answer with.
+/// The request and response messages of the OM and the SCM.
 pub mod proto {
     pub use ozone_proto::{common, consensus, om, scm};
 }

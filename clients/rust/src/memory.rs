@@ -1,4 +1,4 @@
-//! The budget for bytes that pass through a gateway, whatever the number of connections.
+//! A memory budget that limits the data buffered in a gateway, regardless of the number of connections.
 //!
 //! Short operations [`Memory::reserve`] their bytes and wait for them if necessary. A transfer whose speed depends on
 //! its client uses a [`Flow`](crate::flow::Flow), which holds part of the budget only while the client is fast.
@@ -16,9 +16,9 @@ use crate::flow::NARROW;
 
 /// The budget is counted in units of this many bytes.
 const UNIT: u64 = 4 << 10;
-/// The largest window once half of the budget is in use.
+/// Maximum window size once half of the budget is in use.
 const WINDOW_REDUCED: u64 = 4 << 20;
-/// From this many slow transfers on, a new transfer is presumed to be slow too.
+/// If at least this many slow transfers are open, a new transfer is presumed to be slow too.
 const CROWD: usize = 32;
 
 /// A memory budget. Clones share it.
@@ -31,13 +31,15 @@ struct Shared {
     wait: Duration,
     waits: metrics::Counter,
     transfers: Arc<Semaphore>,
-    /// Open transfers that are known to be slow.
+    /// Number of open transfers that are known to be slow.
     slow: AtomicUsize,
     window_returned: Notify,
 }
 
 /// A part of the budget, returned when dropped.
-pub struct Reservation(#[expect(dead_code, reason = "held, never used")] OwnedSemaphorePermit);
+pub struct Reservation(
+    #[expect(dead_code, reason = "the permit is only held until it is dropped")] OwnedSemaphorePermit,
+);
 
 /// The part of the budget that a fast transfer holds.
 pub(crate) struct Window {
@@ -50,10 +52,11 @@ pub(crate) struct Window {
 pub(crate) struct Slow(Memory);
 
 impl Memory {
-    /// Creates a budget of `size`. A reservation waits for at most `wait`, and `waits` counts those that have to wait.
+    /// Creates a budget of `size` bytes. A reservation waits for at most `wait_max`, and the counter `waits` counts the
+    /// reservations that have to wait.
     pub fn new(size: ByteSize, wait: Duration, waits: metrics::Counter) -> Self {
         let all = (size.get() / UNIT).clamp(1, Semaphore::MAX_PERMITS.min(u32::MAX as usize) as u64);
-        // LIMIT: open transfers. The small buffers of all of them add up to about as much as the budget.
+        // LIMIT: maximum number of open transfers. Together, their small buffers are about as large as the budget.
         let transfers = (all * UNIT).div_ceil(NARROW) as usize;
         Self(Arc::new(Shared {
             units: Arc::new(Semaphore::new(all as usize)),
@@ -66,13 +69,13 @@ impl Memory {
         }))
     }
 
-    /// Reserves `bytes`, or the whole budget if that is less. Callers wait in the order of their arrival.
+    /// Reserves `bytes`, or the whole budget if that is less. Waiting callers are served in FIFO order.
     ///
     /// # Errors
-    /// `Overloaded` if the wait takes too long.
+    /// `Overloaded` if the memory does not become available in time.
     pub async fn reserve(&self, bytes: u64) -> Result<Reservation, Error> {
         let units = bytes.div_ceil(UNIT).clamp(1, self.0.all) as u32;
-        self.acquire(&self.0.units, units, "too many bytes are on their way; try again later").await
+        self.acquire(&self.0.units, units, "timed out waiting for buffer memory; try again later").await
     }
 
     /// Counts a transfer as open.
@@ -96,7 +99,7 @@ impl Memory {
         self.0.all.saturating_sub(self.0.units.available_permits() as u64)
     }
 
-    /// Takes a window of up to `wanted` bytes without waiting. An eighth of the budget stays for short operations.
+    /// Takes a window of up to `desired` bytes without waiting. Leaves an eighth of the budget for short operations.
     pub(crate) fn try_window(&self, wanted: u64) -> Option<Window> {
         let fits = |bytes: u64, eighths: u64| self.used_units() + bytes.div_ceil(UNIT) <= self.0.all * eighths / 8;
         let bytes = if fits(wanted, 4) { wanted } else { wanted.min(WINDOW_REDUCED) };
@@ -105,7 +108,7 @@ impl Memory {
         Some(Window { bytes, reservation: Some(Reservation(permit)), memory: self.clone() })
     }
 
-    /// Waits for a window for as long as fast transfers hold them all, but for at most `patience`.
+    /// Waits up to `wait_max` for a fast transfer to release a window. Gives up early if many transfers are slow.
     pub(crate) async fn wait_for_window(&self, wanted: u64, patience: Duration) -> Option<Window> {
         if let Some(window) = self.try_window(wanted) {
             return Some(window);
@@ -116,7 +119,7 @@ impl Memory {
                 self.0.window_returned.notified().await;
                 let window = if self.is_crowded() { None } else { self.try_window(wanted) };
                 if window.is_some() || self.is_crowded() {
-                    // The next waiter may be in the same position.
+                    // Pass the wakeup on, because the next waiter may be able to proceed too.
                     self.0.window_returned.notify_one();
                     return window;
                 }

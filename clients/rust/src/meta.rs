@@ -1,4 +1,6 @@
-//! The key-space manager's operations, one typed method each.
+//! The OM's operations. Each is a method of [`Client`] that takes a request from [`crate::proto::om::v1`].
+//!
+//! The methods retry overload and safe mode errors with backoff until the deadline of their [`CallContext`].
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,12 +16,12 @@ use tokio::time::Instant;
 use crate::client::Client;
 use crate::context::CallContext;
 
-/// How long a request about the OM's group looks for a member that has a leader.
+/// Maximum time that a group command spends searching for an OM that has a leader.
 const LEADER_SEARCH_MAX: Duration = Duration::from_secs(2);
 
 impl Client {
-    /// Sends one operation. Refusals that say "later" (overload, safe mode) are repeated with pauses until the deadline, and those of a stale
-    /// shard map with the new one.
+    /// Sends one operation to the OM. Retries transient errors, such as overload and safe mode, with backoff until the
+    /// deadline. If the shard map is stale, fetches the current one and retries.
     pub(crate) async fn om(&self, ctx: &CallContext, op: om_request::Op) -> Result<om_response::Op, Error> {
         let mut request = OmRequest { shard_map_version: 0, judged: ctx.is_judged, op: Some(op) };
         let mut backoff = Backoff::default();
@@ -33,10 +35,10 @@ impl Client {
         }
     }
 
-    /// Does what an admin asks of the group of key-space managers, and describes it as it is then.
+    /// Runs an admin command on the OM group and returns the group's resulting state.
     ///
     /// # Errors
-    /// Those of the operation; `Unavailable` and `DeadlineExceeded` where the OM cannot be reached in time.
+    /// The OM's error for the command, or `Unavailable` or `DeadlineExceeded` if the OM cannot be reached in time.
     pub async fn om_group(&self, ctx: &CallContext, command: GroupCommand) -> Result<Group, Error> {
         match self.om(ctx, om_request::Op::Group(command)).await? {
             om_response::Op::Group(group) => Ok(group),
@@ -44,10 +46,27 @@ impl Client {
         }
     }
 
-    /// Deletes up to 1,000 keys, or versions of them, each with an outcome of its own; in several steps where they have too many blocks for one.
+    /// Deletes up to 1,000 keys or versions, and returns a separate result for each.
+    ///
+    /// If the keys have too many blocks for one request, this splits the request.
     ///
     /// # Errors
-    /// Those of the operation; some may be deleted then.
+    /// Any error of [`Client::delete_keys_at_once`]. Some keys may have been deleted before the error.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use ozone_client::{CallContext, Client, proto::om::v1 as om};
+    /// # use ozone_common::Error;
+    /// # async fn example(client: &Client, ctx: &CallContext, address: om::BucketAddress) -> Result<(), Error> {
+    /// let keys = vec!["logs/1".into(), "logs/2".into()];
+    /// let request = om::DeleteKeys { bucket: Some(address), keys, ..Default::default() };
+    /// let reply = client.delete_keys(ctx, request).await?;
+    /// // The reply has one entry per key. Code 0 means that the key was deleted or did not exist.
+    /// for error in reply.errors.iter().filter(|error| error.code != 0) {
+    ///     eprintln!("{}", error.message);
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn delete_keys(
         &self,
         ctx: &CallContext,
@@ -71,8 +90,8 @@ impl Client {
 
     async fn om_once(&self, ctx: &CallContext, request: &mut OmRequest) -> Result<om_response::Op, Error> {
         if matches!(request.op, Some(om_request::Op::Group(_))) {
-            // Fetching the shard map leads the session to a member that has a leader, and away from a removed one. If
-            // there is no quorum it fails, and any member describes the group.
+            // Fetching the shard map moves the session to a member that has a leader, and away from a removed member.
+            // Without a quorum the fetch fails, and the current member describes the group instead.
             let patience = LEADER_SEARCH_MAX.min(ctx.deadline.saturating_duration_since(Instant::now()) / 2);
             let _found = tokio::time::timeout(patience, self.shard_map_version(ctx)).await;
         } else {
@@ -85,7 +104,7 @@ impl Client {
         outcome
     }
 
-    /// The version of the shard map, asked for where it is not known.
+    /// Returns the version of the shard map, and fetches it from the OM if it is not cached.
     async fn shard_map_version(&self, ctx: &CallContext) -> Result<u64, Error> {
         let known = self.inner.shard_map.load(Ordering::Relaxed);
         if known != 0 {
@@ -105,13 +124,13 @@ impl Client {
     async fn send(&self, ctx: &CallContext, request: &OmRequest) -> Result<om_response::Op, Error> {
         let response = self.inner.om.call(request.encode_to_vec().into(), &ctx.options()).await?;
         let response = OmResponse::decode(response)
-            .map_err(|error| Error::internal(format!("the OM's answer does not decode: {error}")))?;
-        let op = response.op.ok_or_else(|| Error::internal("the OM's answer is empty"))?;
+            .map_err(|error| Error::internal(format!("failed to decode the OM's response: {error}")))?;
+        let op = response.op.ok_or_else(|| Error::internal("the OM's response is empty"))?;
         verify_inline(&op)?;
         Ok(op)
     }
 
-    /// [`Client::acquire_grant`] whose caller handles every refusal.
+    /// Like [`Client::acquire_grant`], but without retries: the caller handles every error.
     pub(crate) async fn acquire_grant_once(
         &self,
         ctx: &CallContext,
@@ -125,7 +144,7 @@ impl Client {
     }
 }
 
-/// Verifies the inline bytes of a response. Every reader gets its inline bytes through here.
+/// Verifies the checksum of a response's inline bytes. All inline bytes that the client receives pass through here.
 fn verify_inline(response: &om_response::Op) -> Result<(), Error> {
     let (bytes, crc) = match response {
         om_response::Op::KeyFound(found) => (&found.inline, found.inline_crc32c),
@@ -133,27 +152,28 @@ fn verify_inline(response: &om_response::Op) -> Result<(), Error> {
         _ => return Ok(()),
     };
     if crc.is_some_and(|crc| crc != crc32c(bytes)) {
-        let message = "read failed: the inline bytes were corrupted on their way from the OM; read the object again";
+        let message = "read failed: the inline bytes were corrupted in transit from the OM; read the object again";
         return Err(Error::new(ErrorCode::Corrupt, message));
     }
     Ok(())
 }
 
 fn unexpected(op: &str) -> Error {
-    Error::internal(format!("the OM's answer to {op} is another operation's"))
+    Error::internal(format!("the OM's response to {op} has an unexpected type"))
 }
 
 macro_rules! operations {
-    ($($(#[$doc:meta])* $method:ident: $request:ident => $answer:ident($response:ty);)*) => {
+    ($($(#[$doc:meta])* $method:ident: $request:ident => $variant:ident($response:ty);)*) => {
         impl Client {
             $(
                 $(#[$doc])*
                 ///
                 /// # Errors
-                /// Those of the operation; `Unavailable` and `DeadlineExceeded` where the OM cannot be reached in time.
+                /// The OM's error for the operation, or `Unavailable` or `DeadlineExceeded` if the OM cannot be reached
+                /// in time.
                 pub async fn $method(&self, ctx: &CallContext, request: om::$request) -> Result<$response, Error> {
                     match self.om(ctx, om_request::Op::$request(request)).await? {
-                        om_response::Op::$answer(response) => Ok(response),
+                        om_response::Op::$variant(response) => Ok(response),
                         _ => Err(unexpected(stringify!($request))),
                     }
                 }
@@ -163,155 +183,322 @@ macro_rules! operations {
 }
 
 operations! {
-    /// Makes a volume.
+    /// Creates a volume.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use ozone_client::{CallContext, Client, proto::om::v1 as om};
+    /// # async fn example(client: &Client, ctx: &CallContext) -> Result<(), ozone_common::Error> {
+    /// let request = om::CreateVolume { volume: "analytics".into(), ..Default::default() };
+    /// let volume = client.create_volume(ctx, request).await?;
+    /// println!("{} belongs to {}", volume.name, volume.owner);
+    /// # Ok(()) }
+    /// ```
     create_volume: CreateVolume => Volume(om::VolumeInfo);
-    /// Describes a volume.
+    /// Returns a volume's properties and usage.
     info_volume: InfoVolume => Volume(om::VolumeInfo);
-    /// A page of volumes.
+    /// Returns one page of the list of volumes.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use ozone_client::{CallContext, Client, proto::om::v1 as om};
+    /// # async fn example(client: &Client, ctx: &CallContext) -> Result<(), ozone_common::Error> {
+    /// let page = client.list_volumes(ctx, om::ListVolumes { limit: 100, ..Default::default() }).await?;
+    /// for volume in page.volumes {
+    ///     println!("{} has {} buckets", volume.name, volume.bucket_count);
+    /// }
+    /// # Ok(()) }
+    /// ```
     list_volumes: ListVolumes => Volumes(om::VolumeList);
     /// Changes a volume's owner or quotas.
     update_volume: UpdateVolume => Volume(om::VolumeInfo);
     /// Deletes an empty volume.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use ozone_client::{CallContext, Client, proto::om::v1 as om};
+    /// # async fn example(client: &Client, ctx: &CallContext) -> Result<(), ozone_common::Error> {
+    /// client.delete_volume(ctx, om::DeleteVolume { volume: "analytics".into() }).await?;
+    /// # Ok(()) }
+    /// ```
     delete_volume: DeleteVolume => Empty(om::Empty);
-    /// Makes a bucket.
+    /// Creates a bucket.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use ozone_client::{CallContext, Client, proto::om::v1 as om};
+    /// # async fn example(client: &Client, ctx: &CallContext) -> Result<(), ozone_common::Error> {
+    /// let request = om::CreateBucket {
+    ///     address: Some(om::BucketAddress { volume: "analytics".into(), bucket: "events".into() }),
+    ///     replication: "RATIS/THREE".into(),
+    ///     layout: "FILE_SYSTEM_OPTIMIZED".into(),
+    ///     ..Default::default()
+    /// };
+    /// client.create_bucket(ctx, request).await?;
+    /// # Ok(()) }
+    /// ```
     create_bucket: CreateBucket => Bucket(om::BucketInfo);
-    /// Describes a bucket.
+    /// Returns a bucket's properties and usage. [`Client::writer`] needs them to write to the bucket.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use ozone_client::{CallContext, Client, proto::om::v1 as om};
+    /// # async fn example(client: &Client, ctx: &CallContext) -> Result<(), ozone_common::Error> {
+    /// let address = om::BucketAddress { volume: "analytics".into(), bucket: "events".into() };
+    /// let bucket = client.info_bucket(ctx, om::InfoBucket { address: Some(address) }).await?;
+    /// println!("{} keys, {} bytes", bucket.key_count, bucket.used_bytes);
+    /// # Ok(()) }
+    /// ```
     info_bucket: InfoBucket => Bucket(om::BucketInfo);
-    /// A page of buckets.
+    /// Returns one page of the list of a volume's buckets.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use ozone_client::{CallContext, Client, proto::om::v1 as om};
+    /// # async fn example(client: &Client, ctx: &CallContext) -> Result<(), ozone_common::Error> {
+    /// let request = om::ListBuckets { volume: "analytics".into(), limit: 100, ..Default::default() };
+    /// for bucket in client.list_buckets(ctx, request).await?.buckets {
+    ///     println!("{}", bucket.address.unwrap_or_default().bucket);
+    /// }
+    /// # Ok(()) }
+    /// ```
     list_buckets: ListBuckets => Buckets(om::BucketList);
     /// Changes a bucket's properties.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use ozone_client::{CallContext, Client, proto::om::v1 as om};
+    /// # use ozone_common::Error;
+    /// # async fn example(client: &Client, ctx: &CallContext, address: om::BucketAddress) -> Result<(), Error> {
+    /// let request = om::UpdateBucket { address: Some(address), quota_bytes: Some(1 << 40), ..Default::default() };
+    /// client.update_bucket(ctx, request).await?;
+    /// # Ok(()) }
+    /// ```
     update_bucket: UpdateBucket => Bucket(om::BucketInfo);
     /// Deletes an empty bucket.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use ozone_client::{CallContext, Client, proto::om::v1 as om};
+    /// # use ozone_common::Error;
+    /// # async fn example(client: &Client, ctx: &CallContext, address: om::BucketAddress) -> Result<(), Error> {
+    /// client.delete_bucket(ctx, om::DeleteBucket { address: Some(address) }).await?;
+    /// # Ok(()) }
+    /// ```
     delete_bucket: DeleteBucket => Empty(om::Empty);
-    /// Changes a setting of a bucket.
+    /// Sets or removes one of a bucket's settings, such as its policy.
     put_setting: PutSetting => Empty(om::Empty);
-    /// Reads one.
+    /// Returns one of a bucket's settings.
     get_setting: GetSetting => Setting(om::Setting);
-    /// A bucket with all its settings; for gateways.
+    /// Returns a bucket's properties and all its settings. For gateways only.
     lookup_bucket: LookupBucket => BucketFound(om::BucketFound);
-    /// Takes block ids; [`crate::lease`] does that for writers.
+    /// Acquires a grant of block ids. Writers do this automatically through the [lease pool](crate::lease).
     acquire_grant: AcquireGrant => Grant(om::Grant);
-    /// Lets a grant live on.
+    /// Extends the expiry of a grant.
     renew_grant: RenewGrant => Grant(om::Grant);
-    /// Gives block ids back.
+    /// Ends a grant, which frees its uncommitted block ids.
     release_grant: ReleaseGrant => Empty(om::Empty);
-    /// Reports replicas that a writer lost; answers with the epoch to seal the others under.
+    /// Reports the replicas that failed during a write, and returns the epoch under which to seal the surviving
+    /// replicas.
     report_failed_write: ReportFailedWrite => FailedWrite(om::FailedWriteReply);
-    /// Makes written bytes a key.
+    /// Commits written data as a key, which makes the key visible. See [`Client::writer`] for a complete example.
+    ///
+    /// # Examples
+    /// Commit a key only if it does not exist yet:
+    ///
+    /// ```no_run
+    /// # use ozone_client::{CallContext, Client, Written, proto::om::v1 as om};
+    /// # use ozone_common::{Error, ErrorCode};
+    /// # async fn example(client: &Client, ctx: &CallContext, address: om::BucketAddress,
+    /// #     written: Written) -> Result<(), Error> {
+    /// let (request, _hold) = written.into_commit(om::CommitKey {
+    ///     bucket: Some(address),
+    ///     key: "lock".into(),
+    ///     conditions: Some(om::Conditions { if_absent: true, ..Default::default() }),
+    ///     ..Default::default()
+    /// });
+    /// match client.commit_key(ctx, request).await {
+    ///     Ok(committed) => println!("created generation {}", committed.generation),
+    ///     Err(error) if error.code == ErrorCode::KeyAlreadyExists => println!("the key already exists"),
+    ///     Err(error) => return Err(error),
+    /// }
+    /// # Ok(()) }
+    /// ```
     commit_key: CommitKey => KeyCommitted(om::KeyCommitted);
-    /// Finds a key.
+    /// Returns a key's metadata. With `want_data`, also returns the block locations or inline data that
+    /// [`Client::reader`] needs.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use ozone_client::{CallContext, Client, proto::om::v1 as om};
+    /// # use ozone_common::{Error, ErrorCode};
+    /// # async fn example(client: &Client, ctx: &CallContext, address: om::BucketAddress) -> Result<(), Error> {
+    /// let request = om::LookupKey { bucket: Some(address), key: "greeting".into(), ..Default::default() };
+    /// match client.lookup_key(ctx, request).await {
+    ///     Ok(found) => println!("{} bytes", found.info.unwrap_or_default().length),
+    ///     Err(error) if error.code == ErrorCode::KeyNotFound => println!("no such key"),
+    ///     Err(error) => return Err(error),
+    /// }
+    /// # Ok(()) }
+    /// ```
     lookup_key: LookupKey => KeyFound(om::KeyFound);
-    /// Keeps blocks that are being read from being freed. A [`crate::KeyReader`] does this by itself.
+    /// Renews the read lease on blocks, so that they are not freed. A [`crate::KeyReader`] does this automatically.
     renew_read: RenewRead => ReadRenewed(om::ReadRenewed);
-    /// Finds up to 1,000 keys, without where their bytes are.
+    /// Returns the metadata of up to 1,000 keys, without block locations.
     stat_keys: StatKeys => KeyStats(om::KeyStats);
-    /// A page of keys.
+    /// Returns one page of the list of a bucket's keys.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use ozone_client::{CallContext, Client, proto::om::v1 as om};
+    /// # use ozone_common::Error;
+    /// # async fn example(client: &Client, ctx: &CallContext, address: om::BucketAddress) -> Result<(), Error> {
+    /// let mut request =
+    ///     om::ListKeys { bucket: Some(address), prefix: "logs/".into(), limit: 1000, ..Default::default() };
+    /// loop {
+    ///     let page = client.list_keys(ctx, request.clone()).await?;
+    ///     for info in &page.keys {
+    ///         println!("{}: {} bytes", String::from_utf8_lossy(&info.key), info.length);
+    ///     }
+    ///     if !page.truncated {
+    ///         break;
+    ///     }
+    ///     request.start_after = page.last;
+    /// }
+    /// # Ok(()) }
+    /// ```
     list_keys: ListKeys => Keys(om::KeyList);
-    /// A page of the versions of keys.
+    /// Returns one page of the list of a bucket's key versions.
     list_versions: ListVersions => Versions(om::VersionList);
-    /// Deletes a key, or a version of it.
+    /// Deletes a key or one of its versions. By default, deleting a missing key succeeds.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use ozone_client::{CallContext, Client, proto::om::v1 as om};
+    /// # use ozone_common::Error;
+    /// # async fn example(client: &Client, ctx: &CallContext, address: om::BucketAddress) -> Result<(), Error> {
+    /// let request = om::DeleteKey { bucket: Some(address), key: "greeting".into(), ..Default::default() };
+    /// client.delete_key(ctx, request).await?;
+    /// # Ok(()) }
+    /// ```
     delete_key: DeleteKey => KeyDeleted(om::KeyDeleted);
-    /// [`Client::delete_keys`], where that is not too much for one step.
+    /// Like [`Client::delete_keys`], but in a single request. Fails with `TooLarge` if the keys have too many blocks.
     delete_keys_at_once: DeleteKeys => Deleted(om::DeleteKeysReply);
-    /// Makes a directory and those above it.
+    /// Creates a directory and any missing parent directories.
     create_directory: CreateDirectory => Empty(om::Empty);
     /// Changes a directory's properties, such as its quotas.
     update_directory: UpdateDirectory => Empty(om::Empty);
-    /// Gives a key, or a directory with all in it, another path.
+    /// Atomically renames a key, or a directory with its contents, within a bucket.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use ozone_client::{CallContext, Client, proto::om::v1 as om};
+    /// # use ozone_common::Error;
+    /// # async fn example(client: &Client, ctx: &CallContext, address: om::BucketAddress) -> Result<(), Error> {
+    /// let request = om::RenameKey {
+    ///     bucket: Some(address),
+    ///     from: "report.tmp".into(),
+    ///     to: "report.csv".into(),
+    ///     replace: true,
+    ///     ..Default::default()
+    /// };
+    /// client.rename_key(ctx, request).await?;
+    /// # Ok(()) }
+    /// ```
     rename_key: RenameKey => Empty(om::Empty);
     /// Deletes a file or a directory.
     delete_path: DeletePath => PathDeleted(om::PathDeleted);
-    /// Describes a file or a directory.
+    /// Returns the metadata of a file or a directory.
     get_status: GetStatus => KeyFound(om::KeyFound);
-    /// Changes mode, owner, group, times or extended attributes of a file or directory.
+    /// Changes the mode, owner, group, times or extended attributes of a file or directory.
     set_attributes: SetAttributes => Empty(om::Empty);
-    /// Opens a file to write to it; [`crate::write::FileWriter`] does the rest too.
+    /// Opens a file for writing and takes its lease. [`Client::file_writer`] also handles the syncs and lease renewals.
     open_file: OpenFile => FileOpened(om::FileOpened);
-    /// Adds written bytes to an open file, or closes it.
+    /// Appends written data to an open file, and optionally closes the file.
     sync_file: SyncFile => KeyCommitted(om::KeyCommitted);
-    /// Tells how far an open file is, and keeps writers of earlier epochs from adding to it.
+    /// Returns the current state of an open file, and fences writers of earlier epochs so that they cannot append.
     resume_file: ResumeFile => FileOpened(om::FileOpened);
-    /// Closes a file, whoever has it open.
+    /// Closes a file and ends its lease, even if another writer holds the lease.
     recover_lease: RecoverLease => Empty(om::Empty);
-    /// Keeps a writer's files open.
+    /// Renews the leases of all files that a writer has open.
     renew_lease: RenewLease => Empty(om::Empty);
-    /// A page of open files.
+    /// Returns one page of the list of open files.
     list_open_files: ListOpenFiles => OpenFiles(om::OpenFileList);
-    /// A page of what is directly in a directory.
+    /// Returns one page of the list of a directory's direct children.
     list_status: ListStatus => Keys(om::KeyList);
-    /// What a directory adds up to.
+    /// Returns the total size and the number of files and directories under a path.
     content_summary: GetContentSummary => ContentSummary(om::ContentSummary);
-    /// Makes a snapshot of a bucket or directory.
+    /// Creates a snapshot of a bucket or directory.
     create_snapshot: CreateSnapshot => Snapshot(om::SnapshotInfo);
-    /// Gives a snapshot up.
+    /// Deletes a snapshot.
     delete_snapshot: DeleteSnapshot => Empty(om::Empty);
-    /// Gives a snapshot another name.
+    /// Renames a snapshot.
     rename_snapshot: RenameSnapshot => Snapshot(om::SnapshotInfo);
-    /// Describes a snapshot.
+    /// Returns a snapshot's properties.
     info_snapshot: InfoSnapshot => Snapshot(om::SnapshotInfo);
-    /// A page of a bucket's snapshots.
+    /// Returns one page of the list of a bucket's snapshots.
     list_snapshots: ListSnapshots => Snapshots(om::SnapshotList);
-    /// A page of the directories that may have snapshots.
+    /// Returns one page of the list of directories that allow snapshots.
     list_snapshottable: ListSnapshottable => Snapshottable(om::SnapshottableList);
-    /// What changed between two snapshots.
+    /// Returns one page of the changes between two snapshots.
     diff_snapshots: DiffSnapshots => SnapshotDiff(om::SnapshotDiff);
-    /// Replaces the tags of a key, or of a version of it.
+    /// Replaces the tags of a key or of one of its versions.
     set_tags: SetTags => KeyCommitted(om::KeyCommitted);
-    /// Changes the lock of a key, or of a version of it.
+    /// Changes the retention or legal hold of a key or of one of its versions.
     set_lock: SetLock => KeyCommitted(om::KeyCommitted);
-    /// Replaces the S3 ACL of a key, or of a version of it.
+    /// Replaces the S3 ACL of a key or of one of its versions.
     set_s3_acl: SetS3Acl => KeyCommitted(om::KeyCommitted);
-    /// Who may do what with an object.
+    /// Returns the native ACL of a volume, bucket, prefix or key.
     get_acl: GetAcl => Acl(om::Acl);
-    /// Changes that.
+    /// Adds, removes or replaces entries of a native ACL.
     change_acl: ChangeAcl => Acl(om::Acl);
     /// Succeeds if the caller may read or write an object.
     check_access: CheckAccess => Empty(om::Empty);
-    /// Begins a multipart upload.
+    /// Starts a multipart upload.
     initiate_upload: InitiateUpload => UploadInitiated(om::UploadInitiated);
-    /// Makes written bytes a part.
+    /// Commits written data as a part of a multipart upload.
     commit_part: CommitPart => PartCommitted(om::PartCommitted);
-    /// A page of an upload's parts.
+    /// Returns one page of the list of an upload's parts.
     list_parts: ListParts => Parts(om::PartList);
-    /// A page of uploads.
+    /// Returns one page of the list of a bucket's incomplete multipart uploads.
     list_uploads: ListUploads => Uploads(om::UploadList);
-    /// Makes an upload's parts a key.
+    /// Completes a multipart upload by combining its parts into a key.
     complete_upload: CompleteUpload => KeyCommitted(om::KeyCommitted);
-    /// Gives an upload up.
+    /// Aborts a multipart upload.
     abort_upload: AbortUpload => Empty(om::Empty);
-    /// A user's S3 secret.
+    /// Returns a user's S3 secret, and optionally creates it.
     get_secret: GetSecret => Secret(om::Secret);
-    /// Takes a user's S3 secret away.
+    /// Revokes one or all of a user's S3 secrets.
     revoke_secret: RevokeSecret => Empty(om::Empty);
-    /// The secret of an access key; for gateways.
+    /// Returns the secret of an access key. For gateways only.
     lookup_secret: LookupSecret => Secret(om::Secret);
-    /// Gives the caller a delegation token.
+    /// Issues a delegation token to the caller.
     issue_token: IssueToken => DelegationToken(om::DelegationToken);
-    /// Extends one; for its renewer.
+    /// Extends the expiry of a delegation token. Only the token's renewer may call this.
     renew_token: RenewToken => DelegationToken(om::DelegationToken);
-    /// Ends one; for its owner and its renewer.
+    /// Cancels a delegation token. Only the token's owner and renewer may call this.
     cancel_token: CancelToken => Empty(om::Empty);
-    /// The password of one that is valid; for gateways.
+    /// Returns the password of a valid delegation token. For gateways only.
     lookup_token: LookupToken => DelegationToken(om::DelegationToken);
-    /// Makes, replaces or removes a policy of users and groups.
+    /// Creates, replaces or deletes an identity policy.
     put_policy: PutPolicy => Empty(om::Empty);
-    /// A page of these policies.
+    /// Returns one page of the list of identity policies.
     list_policies: ListPolicies => Policies(om::PolicyList);
-    /// Changes what a user or group has.
+    /// Attaches or detaches a policy of a user or group, or adds or removes a member of a group.
     change_identity: ChangeIdentity => Identity(om::Identity);
-    /// A page of users or groups that have anything.
+    /// Returns one page of the list of users or groups for which the OM stores policies, memberships or access keys.
     list_identities: ListIdentities => Identities(om::IdentityList);
-    /// Changes who belongs to a tenant, or a secret there.
+    /// Assigns or revokes a tenant's user or admin, or gets or sets the secret of a tenant's user.
     change_tenant_user: ChangeTenantUser => Secret(om::Secret);
-    /// Which shards the namespace has.
+    /// Returns the number of namespace shards and the version of the shard map.
     shard_map: GetShardMap => ShardMap(om::ShardMap);
-    /// Adds a shard, which new buckets use too; for admins.
+    /// Adds a namespace shard, which new buckets then use too. For admins only.
     add_shard: AddShard => ShardMap(om::ShardMap);
-    /// Reports whether the OM started on older state, without asking the SCM.
+    /// Returns whether the OM started on older state, without contacting the SCM.
     rollback_status: RollbackStatus => Status(om::StatusReply);
-    /// Continues with the OM's current state although it is older than the cluster's; for admins.
+    /// Continues with the OM's current state although it is older than the cluster's. For admins only.
     accept_rollback: AcceptRollback => Status(om::StatusReply);
-    /// The state of the OM.
+    /// Returns the OM's status.
     om_status: Status => Status(om::StatusReply);
 }
 
@@ -328,7 +515,7 @@ mod tests {
         let written = Written { length: 5, inline: Some(bytes), crc32c: crc, ..Written::default() };
         let (commit, _hold) = written.into_commit(om::CommitKey::default());
         assert_eq!(commit.inline_crc32c, Some(crc));
-        // A second commit of the same request in blocks has no inline checksum.
+        // If the request is reused to commit blocks, its inline checksum is cleared.
         assert_eq!(Written::default().into_commit(commit).0.inline_crc32c, None);
 
         for (bytes, inline_crc32c, expected) in

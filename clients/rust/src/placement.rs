@@ -1,6 +1,6 @@
-//! Acquires a grant although datanodes have failed this client's writes.
+//! Acquires grants while some datanodes are excluded because they failed this client's writes.
 //!
-//! A request names the excluded datanodes. If the SCM cannot place blocks without them, the client probes them:
+//! A request lists the excluded datanodes. If the SCM cannot place blocks without them, the client probes them:
 //!
 //! | Last failure | Probe | The datanode |
 //! | --- | --- | --- |
@@ -27,14 +27,14 @@ use crate::lease::Size;
 
 /// How long a probe waits. The connection attempt continues, so a later probe finds a slow datanode connected.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
-/// Shards can fall back on full copies, so they avoid a datanode for this long after a lost connection,
+/// Erasure-coded writes can fall back to replication, so they avoid a datanode for this long after a lost connection.
 const SHARD_RETRY_DISCONNECTED: Duration = Duration::from_secs(1);
-/// and for this long after any other failure.
+/// Erasure-coded writes avoid a datanode for this long after any other failure.
 const SHARD_RETRY_OTHER: Duration = Duration::from_secs(5);
-/// LIMIT: block ids in a grant that uses excluded datanodes.
+/// LIMIT: maximum number of block ids in a grant that uses excluded datanodes.
 const FORCED_BLOCKS_MAX: u32 = 16;
 
-/// Returns whether `error` says that datanodes are down and the SCM does not expect them shortly.
+/// Returns whether `error` means that datanodes are down and that the SCM does not expect them back soon.
 pub(crate) fn is_outage(error: &Error) -> bool {
     error.code == ErrorCode::InsufficientDatanodes && error.retry == RetryClass::Same && error.retry_after_ms.is_none()
 }
@@ -45,15 +45,18 @@ fn may_be_due_to_exclusions(error: &Error) -> bool {
         || error.code == ErrorCode::InsufficientDatanodes && error.retry != RetryClass::Never
 }
 
-/// Returns how many doubtful datanodes the next request excludes, after `count` were too many.
+/// Returns how many suspect datanodes the next request excludes, after a request that excluded `count` failed.
 const fn fewer(count: usize) -> usize {
     if count > 8 { count / 2 } else { count - 1 }
 }
 
 impl Client {
-    /// Waits until a key of `size_hint` bytes can be placed in `bucket`. Returns immediately unless the last request
-    /// for such blocks was refused. A server calls it before it reads a body, so that a waiting write holds no memory.
+    /// Waits until a key of `size_hint` bytes can be placed in `bucket`.
     ///
+    /// Returns immediately unless the last request for such blocks failed. A server calls this before it reads a
+    /// request body, so that a waiting write holds no memory.
+    ///
+    /// # Examples
     /// ```no_run
     /// # use ozone_client::{CallContext, Client, proto::om::v1::BucketInfo};
     /// # async fn put(client: &Client, ctx: &CallContext, bucket: &BucketInfo) -> Result<(), ozone_common::Error> {
@@ -63,7 +66,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// The error that the write would end with, such as `InsufficientDatanodes`. Without a hint it only waits.
+    /// The error with which the write would fail, such as `InsufficientDatanodes`. If `size_hint` is `None`, this only
+    /// waits and never fails.
     pub async fn await_placement(
         &self,
         ctx: &CallContext,
@@ -79,7 +83,10 @@ impl Client {
             None => {
                 // The key may turn out to need no large block, so only the write itself can fail.
                 if let Err(error) = self.await_blocks(ctx, bucket, u64::MAX).await {
-                    tracing::debug!(%error, "a write of unknown length begins although large blocks cannot be placed");
+                    tracing::debug!(
+                        %error,
+                        "starting a write of unknown length although large blocks cannot be placed"
+                    );
                 }
                 Ok(())
             }
@@ -133,7 +140,11 @@ impl Client {
         let mut count = match doubtful.len() {
             all if is_any_back => all,
             0 if down.is_empty() => return Err(refusal),
-            0 => return Err(refusal.context(format_args!("{} datanodes failed writes and are not back", down.len()))),
+            0 => {
+                return Err(
+                    refusal.context(format_args!("{} datanodes failed writes and have not recovered", down.len()))
+                );
+            }
             all => fewer(all),
         };
         loop {
@@ -156,7 +167,8 @@ impl Client {
         }
     }
 
-    /// Both connections are needed: one of them can still look open after the datanode's host has vanished.
+    /// Returns whether both connection classes reach the datanode. One is not enough, because a connection can still
+    /// look open after the datanode's host has gone down.
     async fn connects(&self, target: &Target) -> bool {
         let deadline = Instant::now() + PROBE_TIMEOUT;
         let connect = |lane| self.inner.data.connection(target, lane, deadline);

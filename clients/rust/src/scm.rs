@@ -1,4 +1,4 @@
-//! The container manager's operations, for the command line.
+//! The SCM's operations, which the command line uses to administer a cluster.
 
 use ozone_common::backoff::Backoff;
 use ozone_common::{Error, RetryClass};
@@ -9,7 +9,7 @@ use prost::Message;
 
 use crate::context::CallContext;
 
-/// Calls to the container manager; made by [`crate::Client::scm`].
+/// A client for the SCM. Get one from [`crate::Client::scm`].
 #[derive(Clone)]
 pub struct Scm {
     pub(crate) session: SessionClient,
@@ -25,8 +25,8 @@ impl Scm {
             match self.session.call(request.clone(), &options).await {
                 Ok(response) => {
                     let response = ScmResponse::decode(response)
-                        .map_err(|error| Error::internal(format!("the SCM's answer does not decode: {error}")))?;
-                    return response.op.ok_or_else(|| Error::internal("the SCM's answer is empty"));
+                        .map_err(|error| Error::internal(format!("failed to decode the SCM's response: {error}")))?;
+                    return response.op.ok_or_else(|| Error::internal("the SCM's response is empty"));
                 }
                 Err(error) if error.retry == RetryClass::Same => {
                     backoff.pause(error, ctx.deadline, &*self.env.rng).await?;
@@ -36,30 +36,33 @@ impl Scm {
         }
     }
 
-    /// Does what an admin asks of the group of container managers, and describes it as it is then.
+    /// Runs an admin command on the SCM group and returns the group's resulting state.
     ///
     /// # Errors
-    /// Those of the operation; `Unavailable` and `DeadlineExceeded` where the SCM cannot be reached in time.
+    /// The SCM's error for the command, or `Unavailable` or `DeadlineExceeded` if the SCM cannot be reached in time.
     pub async fn group(&self, ctx: &CallContext, command: GroupCommand) -> Result<Group, Error> {
         match self.call(ctx, scm_request::Op::Group(command)).await? {
             scm_response::Op::Group(group) => Ok(group),
-            _ => Err(Error::internal("the SCM's answer to Group is another operation's")),
+            _ => Err(Error::internal("the SCM's response to Group has an unexpected type")),
         }
     }
 }
 
 macro_rules! operations {
-    ($($(#[$doc:meta])* $method:ident: $request:ident => $answer:ident($response:ty);)*) => {
+    ($($(#[$doc:meta])* $method:ident: $request:ident => $variant:ident($response:ty);)*) => {
         impl Scm {
             $(
                 $(#[$doc])*
                 ///
                 /// # Errors
-                /// Those of the operation; `Unavailable` and `DeadlineExceeded` where the SCM cannot be reached in time.
+                /// The SCM's error for the operation, or `Unavailable` or `DeadlineExceeded` if the SCM cannot be
+                /// reached in time.
                 pub async fn $method(&self, ctx: &CallContext, request: scm::$request) -> Result<$response, Error> {
                     match self.call(ctx, scm_request::Op::$request(request)).await? {
-                        scm_response::Op::$answer(response) => Ok(response),
-                        _ => Err(Error::internal(concat!("the SCM's answer to ", stringify!($request), " is another operation's"))),
+                        scm_response::Op::$variant(response) => Ok(response),
+                        _ => Err(Error::internal(concat!(
+                            "the SCM's response to ", stringify!($request), " has an unexpected type"
+                        ))),
                     }
                 }
             )*
@@ -68,36 +71,36 @@ macro_rules! operations {
 }
 
 operations! {
-    /// Whether the SCM is in safe mode, and what holds it there.
+    /// Returns whether the SCM is in safe mode, and why.
     safe_mode_status: SafeModeStatus => SafeMode(scm::SafeModeReply);
-    /// Ends the safe mode of the member that leads; for admins.
+    /// Forces the SCM leader to exit safe mode. For admins only.
     exit_safe_mode: ExitSafeMode => SafeMode(scm::SafeModeReply);
-    /// All datanodes.
+    /// Returns all datanodes.
     list_nodes: ListNodes => Nodes(scm::NodeList);
-    /// A page of containers.
+    /// Returns one page of the list of containers.
     list_containers: ListContainers => Containers(scm::ContainerList);
-    /// Containers by id.
+    /// Returns the containers with the given ids.
     get_containers: GetContainers => Containers(scm::ContainerList);
-    /// Has containers take no more blocks; for admins.
+    /// Closes containers, so that they accept no new blocks. For admins only.
     close_containers: CloseContainers => Containers(scm::ContainerList);
-    /// Has replicas take the deletes that others of their container know of; for admins.
+    /// Synchronizes deletes between the replicas of containers. For admins only.
     reconcile_containers: ReconcileContainers => Containers(scm::ContainerList);
-    /// Declares the remaining blocks of containers complete, after some were lost for good. For admins.
+    /// Declares the remaining blocks of containers complete, after some were lost permanently. For admins only.
     accept_container_loss: AcceptContainerLoss => Containers(scm::ContainerList);
-    /// Says what datanodes are for; for admins.
+    /// Puts datanodes into service or maintenance, or decommissions them. For admins only.
     set_node_operation: SetNodeOperation => Empty(scm::Empty);
-    /// How closed containers are.
+    /// Returns the replication health of the closed containers.
     replication_status: ReplicationStatus => Replication(scm::ReplicationReport);
-    /// Starts or stops repair of containers; for admins.
+    /// Starts or stops the replication manager, which repairs containers. For admins only.
     set_replication_manager: SetReplicationManager => Empty(scm::Empty);
-    /// Starts or stops moving replicas off full datanodes; for admins.
+    /// Starts or stops the container balancer, which moves replicas off full datanodes. For admins only.
     set_container_balancer: SetContainerBalancer => Empty(scm::Empty);
-    /// What moves replicas off full datanodes does, or would do.
+    /// Returns the container balancer's status and its current or planned moves.
     container_balancer_status: ContainerBalancerStatus => ContainerBalancer(scm::ContainerBalancerReport);
-    /// Reports whether the SCM or datanodes started on older state.
+    /// Returns whether the SCM or datanodes started on older state.
     rollback_status: RollbackStatus => Rollback(scm::RollbackReport);
-    /// Continues with the older state of the SCM or of datanodes; for admins.
+    /// Continues with the older state of the SCM or of datanodes. For admins only.
     accept_rollback: AcceptRollback => Rollback(scm::RollbackReport);
-    /// The state of the SCM.
+    /// Returns the SCM's status.
     status: Status => Status(scm::StatusReply);
 }

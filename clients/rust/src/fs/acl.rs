@@ -1,8 +1,11 @@
-//! POSIX lists of rights as HDFS has them. They are kept and told, and judged by nobody: rights in a bucket are those of `ozone sh bucket addacl`.
+//! POSIX ACLs, as in HDFS.
 //!
-//! As POSIX.1e draft 17 says, a file with entries for further users or groups has a *mask*, which bounds what these and its group may do; the middle
-//! permission bits are the mask then, and the group has an entry of its own. So what is stored beside the bits is every entry but the owner's, the mask and
-//! everybody else's.
+//! O3 stores and returns these ACLs but does not enforce them. Access is controlled by the native ACLs that `ozone sh
+//! bucket addacl` sets.
+//!
+//! As in POSIX.1e draft 17, a file with entries for named users or groups has a *mask*, which limits the permissions of
+//! those entries and of the file's group. The middle permission bits then hold the mask, and the file's group has its
+//! own entry. The stored ACL therefore contains every entry except the owner, mask and other entries.
 
 use std::fmt;
 use std::str::FromStr;
@@ -17,32 +20,32 @@ use super::path::Place;
 use super::status::FileStatus;
 use crate::context::CallContext;
 
-/// LIMIT: entries of a list, as HDFS bounds them.
+/// LIMIT: maximum number of access entries, and of default entries, in an ACL. HDFS has the same limit.
 const ENTRIES_MAX: usize = 32;
 
-/// Whose rights an entry gives.
+/// The type of an ACL entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Kind {
-    /// A user's; without a name the owner's.
+    /// A named user, or the file's owner if the name is empty.
     User,
-    /// A group's; without a name the file's own.
+    /// A named group, or the file's group if the name is empty.
     Group,
-    /// The bound of all but the owner's and everybody else's.
+    /// The upper limit on the permissions of all entries except the owner and other entries.
     Mask,
-    /// Everybody else's.
+    /// All users that no other entry matches.
     Other,
 }
 
-/// An entry. Their order is that in which they are told.
+/// An ACL entry. Entries sort in the order in which HDFS lists them.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct AclEntry {
-    /// It says what is made in the directory gets, and nothing of the directory itself.
+    /// Whether this is a default entry, which describes new children of a directory instead of the directory itself.
     pub is_default: bool,
-    /// Whose.
+    /// The type of the entry.
     pub kind: Kind,
-    /// The user's or group's name; may be empty.
+    /// The name of the user or group. It may be empty; see [`Kind`].
     pub name: String,
-    /// 4 read, 2 write, 1 execute.
+    /// The permission bits: 4 for read, 2 for write and 1 for execute.
     pub rights: u8,
 }
 
@@ -52,7 +55,7 @@ impl AclEntry {
     }
 }
 
-/// Rights as `rwx`.
+/// Formats permission bits in `rwx` notation, such as `r-x`.
 pub fn rights_text(rights: u8) -> String {
     [(4, 'r'), (2, 'w'), (1, 'x')].map(|(bit, letter)| if rights & bit == 0 { '-' } else { letter }).iter().collect()
 }
@@ -73,9 +76,10 @@ impl fmt::Display for AclEntry {
 impl FromStr for AclEntry {
     type Err = Error;
 
-    /// `[default:]user|group|mask|other:[NAME][:rwx]`; without rights, as removals have it, none.
+    /// Parses `[default:]user|group|mask|other:[NAME][:rwx]`. If the permissions are omitted, as in a removal, the
+    /// entry has none.
     fn from_str(text: &str) -> Result<Self, Error> {
-        let wrong = || Error::invalid(format!("Invalid <aclSpec> : `{text}`; such as `user:alice:r-x` is needed"));
+        let wrong = || Error::invalid(format!("Invalid <aclSpec> : `{text}`; expected an entry like `user:alice:r-x`"));
         let (is_default, rest) = text.strip_prefix("default:").map_or((false, text), |rest| (true, rest));
         let mut parts = rest.split(':');
         let kind = match parts.next() {
@@ -104,30 +108,30 @@ impl FromStr for AclEntry {
     }
 }
 
-/// Reads entries with commas between.
+/// Parses a comma-separated list of ACL entries.
 ///
 /// # Errors
-/// `InvalidArgument`.
+/// `InvalidArgument` if an entry is malformed.
 pub fn parse(text: &str) -> Result<Vec<AclEntry>, Error> {
     text.split(',').filter(|entry| !entry.is_empty()).map(str::parse).collect()
 }
 
-/// A change of a list.
+/// A change to an ACL.
 #[derive(Clone, Debug)]
 pub enum AclChange {
-    /// These are added, or take the place of those for the same.
+    /// Adds these entries, replacing existing entries with the same scope, type and name.
     Modify(Vec<AclEntry>),
-    /// These go, whatever rights they give.
+    /// Removes the entries with the same scope, type and name as these, regardless of their permissions.
     Remove(Vec<AclEntry>),
-    /// These take the place of all of their scope.
+    /// Replaces all entries in the scopes (access or default) that these entries have.
     Set(Vec<AclEntry>),
-    /// Those for what is made in the directory go.
+    /// Removes all default entries.
     RemoveDefault,
-    /// All go but those that the permission bits are.
+    /// Removes all entries except the ones that the permission bits represent.
     RemoveAll,
 }
 
-/// The whole list: the permission bits' entries, the mask and what is stored.
+/// Returns the full ACL: the stored entries plus the entries that the permission bits represent, including the mask.
 fn whole(mode: u32, stored: &[AclEntry]) -> Vec<AclEntry> {
     let bits = |shift: u32| (mode >> shift & 7) as u8;
     let entry = |kind, rights| AclEntry { is_default: false, kind, name: String::new(), rights };
@@ -139,7 +143,7 @@ fn whole(mode: u32, stored: &[AclEntry]) -> Vec<AclEntry> {
     all
 }
 
-/// Permission bits and what is stored beside them.
+/// Splits a full ACL into the permission bits and the entries that are stored separately.
 fn split(mode: u32, all: Vec<AclEntry>) -> (u32, Vec<AclEntry>) {
     let of = |kind| {
         let own = |entry: &&AclEntry| !entry.is_default && entry.kind == kind && entry.name.is_empty();
@@ -158,10 +162,11 @@ fn split(mode: u32, all: Vec<AclEntry>) -> (u32, Vec<AclEntry>) {
     (mode & !0o777 | bits, all.into_iter().filter(stored).collect())
 }
 
-/// Makes a change.
+/// Applies `change` to an ACL, and returns the new permission bits and stored entries.
 ///
 /// # Errors
-/// `InvalidArgument`: the owner's, the group's or everybody else's entry would be missing, or the mask where one is needed; too many.
+/// `InvalidArgument` if the result would lack the owner, group or other entry or a required mask, or would have
+/// duplicate or too many entries.
 fn change(mode: u32, stored: &[AclEntry], change: AclChange) -> Result<(u32, Vec<AclEntry>), Error> {
     let mut all = whole(mode, stored);
     let named = match change {
@@ -184,7 +189,7 @@ fn change(mode: u32, stored: &[AclEntry], change: AclChange) -> Result<(u32, Vec
             Vec::new()
         }
         AclChange::RemoveAll => {
-            // The group's own entry becomes the middle bits again.
+            // Without a mask, the middle permission bits represent the group's entry again.
             all.retain(|entry| !entry.is_default && entry.name.is_empty() && entry.kind != Kind::Mask);
             Vec::new()
         }
@@ -234,29 +239,30 @@ fn change(mode: u32, stored: &[AclEntry], change: AclChange) -> Result<(u32, Vec
 }
 
 impl FileStatus {
-    /// Whether it has entries beside its permission bits. Listings tell that, but not the entries.
+    /// Returns whether the file has ACL entries beyond its permission bits. A listing reports this, but does not
+    /// include the entries.
     pub fn has_acl(&self) -> bool {
         self.extended.iter().any(|(name, _)| name == POSIX_ACL)
     }
 
-    /// Entries beside its permission bits, as HDFS tells them.
+    /// Returns the ACL entries beyond the permission bits, as HDFS reports them.
     pub fn acl(&self) -> Vec<AclEntry> {
         let text = self.extended.iter().find(|(name, _)| name == POSIX_ACL).map(|(_, text)| text.clone());
-        // What does not read was not written here: it gives nothing.
+        // This module did not write a value that fails to parse, so treat it as an empty ACL.
         text.and_then(|text| parse(std::str::from_utf8(&text).ok()?).ok()).unwrap_or_default()
     }
 
-    /// Its extended attributes for users: without what is kept in one for other reasons.
+    /// Returns the user-visible extended attributes, which exclude the attribute that stores the ACL.
     pub fn attributes(&self) -> impl Iterator<Item = &(String, Bytes)> {
         self.extended.iter().filter(|(name, _)| name != POSIX_ACL)
     }
 }
 
 impl FileSystem {
-    /// Changes a list of rights.
+    /// Changes the POSIX ACL of a file or directory.
     ///
     /// # Errors
-    /// `InvalidArgument`: a list that cannot be; as [`FileSystem::set_attributes`].
+    /// `InvalidArgument` if the resulting ACL is invalid, or any error of [`FileSystem::set_attributes`].
     pub async fn change_acl(&self, ctx: &CallContext, place: &Place, wanted: AclChange) -> Result<(), Error> {
         let status = self.status(ctx, place).await?;
         let default_on_file =
@@ -283,7 +289,7 @@ impl FileSystem {
 mod tests {
     use super::*;
 
-    /// Changes one after the other, and what HDFS tells then.
+    /// Applies `changes` in order, and returns the resulting mode and stored entries.
     fn after(mode: u32, changes: Vec<AclChange>) -> Result<(u32, String), Error> {
         let (mut mode, mut stored) = (mode, Vec::new());
         for step in changes {

@@ -1,4 +1,4 @@
-//! Buckets looked up lately: a writer needs to know how a bucket's bytes are kept, which hardly ever changes.
+//! A cache of bucket properties. Every writer needs its bucket's replication, which rarely changes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,12 +12,13 @@ use tokio::time::Instant;
 use crate::client::Client;
 use crate::context::CallContext;
 
-/// How long a bucket is believed to be as it was. What is written for the old one is refused where it matters: a commit is judged by the bucket of then.
+/// How long an entry stays valid. A stale entry is safe, because the OM validates each commit against the current
+/// bucket.
 const LIFE: Duration = Duration::from_secs(5);
-/// LIMIT: buckets kept.
+/// LIMIT: maximum number of cached buckets.
 const BUCKETS_MAX: usize = 1024;
 
-/// See the module. Clones share them.
+/// Recently fetched bucket properties, by volume and bucket name. Clones share the cache.
 #[derive(Clone, Default)]
 pub(super) struct Buckets(Arc<Mutex<HashMap<(String, String), (Instant, BucketInfo)>>>);
 

@@ -1,4 +1,7 @@
-//! Checksums by which clients of HDFS compare files, computed as a datanode would have them: CRC32C of each 512 bytes, and of these one MD5 a block or one CRC of all.
+//! The checksums with which HDFS clients compare files.
+//!
+//! They are computed as on an HDFS datanode: a CRC32C of every 512 bytes, and from these either one MD5 per block or
+//! one combined CRC.
 
 use ozone_common::Error;
 use ozone_common::checksum::{crc32c, crc32c_combine};
@@ -7,32 +10,32 @@ use ozone_md5::Context;
 use super::status::FileStatus;
 use crate::read::KeyReader;
 
-/// Bytes of a checksum, as HDFS's clients write them unless told otherwise.
+/// Number of bytes that each CRC covers. This is the default of HDFS clients.
 pub const BYTES_PER_CRC: usize = 512;
 
-/// Of one block.
+/// Computes the HDFS checksum of one block incrementally.
 #[derive(Default)]
 pub struct BlockChecksum {
-    /// Bytes that fill no stretch yet.
+    /// Trailing bytes that do not yet fill a chunk of [`BYTES_PER_CRC`] bytes.
     rest: Vec<u8>,
     crcs: Context,
     count: u64,
     whole: u32,
 }
 
-/// What became of it.
+/// The checksums of a block, as returned by [`BlockChecksum::finish`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Finished {
-    /// MD5 of all CRCs, each in four bytes, the highest first.
+    /// MD5 of the concatenated CRCs, each encoded as four big-endian bytes.
     pub md5: [u8; 16],
-    /// How many there are.
+    /// Number of CRCs.
     pub count: u64,
     /// CRC32C of all bytes.
     pub crc32c: u32,
 }
 
 impl BlockChecksum {
-    /// Takes the next bytes.
+    /// Adds the next bytes of the block.
     pub fn update(&mut self, mut bytes: &[u8]) {
         if !self.rest.is_empty() {
             let (first, others) = bytes.split_at(bytes.len().min(BYTES_PER_CRC - self.rest.len()));
@@ -55,7 +58,7 @@ impl BlockChecksum {
         self.whole = crc32c_combine(self.whole, crc, stretch.len() as u64);
     }
 
-    /// After the last byte.
+    /// Returns the checksums of all bytes that were added.
     pub fn finish(mut self) -> Finished {
         let rest = std::mem::take(&mut self.rest);
         if !rest.is_empty() {
@@ -65,20 +68,20 @@ impl BlockChecksum {
     }
 }
 
-/// Of a whole file: Hadoop's `MD5MD5CRC32FileChecksum`.
+/// The checksum of a whole file, in the format of Hadoop's `MD5MD5CRC32FileChecksum`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FileChecksum {
-    /// Its name. `MD5-of-0…` is that of a file of at most one block.
+    /// The name of the algorithm. It starts with `MD5-of-0` if the file has at most one block.
     pub algorithm: String,
-    /// As Java writes the object: bytes of a CRC, CRCs of a block, the MD5.
+    /// The checksum as Hadoop serializes it: the bytes per CRC, the CRCs per block, and the MD5.
     pub bytes: Vec<u8>,
 }
 
 impl FileChecksum {
-    /// Reads a file to its end, as [`super::FileSystem::open`] gave it from its first byte on.
+    /// Computes a file's checksum by reading it to the end. Pass the result of [`super::FileSystem::open`] at offset 0.
     ///
     /// # Errors
-    /// Those of reading.
+    /// Any error of [`KeyReader::next`].
     pub async fn read(status: &FileStatus, mut reader: Option<KeyReader>) -> Result<Self, Error> {
         let (mut blocks, mut sum, mut room) = (Blocks::default(), BlockChecksum::default(), status.block_size);
         while let Some(reader) = &mut reader
@@ -101,12 +104,12 @@ impl FileChecksum {
     }
 }
 
-/// The blocks of a file so far, in constant memory: a block may be as small as a checksum's bytes.
+/// Combines the digests of a file's blocks. It uses constant memory, because a block can be as small as 512 bytes.
 #[derive(Default)]
 struct Blocks {
     digests: Context,
     count: u64,
-    /// Of the first one.
+    /// Number of CRCs in the first block.
     crcs: u64,
 }
 
@@ -119,11 +122,12 @@ impl Blocks {
         self.count += 1;
     }
 
-    /// As Hadoop's `FileChecksumHelper` has it.
+    /// Computes the result in the same way as Hadoop's `FileChecksumHelper`.
     fn finish(mut self) -> FileChecksum {
         let per_block = if self.count > 1 { self.crcs } else { 0 };
         let (per_crc, crc) = if self.count == 0 { (0_u32, "CRC32") } else { (BYTES_PER_CRC as u32, "CRC32C") };
-        // Hadoop digests its whole buffer, used or not, which begins with room for two digests and doubles.
+        // Hadoop hashes its whole buffer, including the unused part. The buffer starts with space for two digests and
+        // grows by doubling.
         for _ in self.count..self.count.next_power_of_two().max(2) {
             self.digests.update(&[0; 16]);
         }
@@ -163,12 +167,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_the_same_however_the_bytes_come(bytes in proptest::collection::vec(any::<u8>(), 0..3000), cuts in proptest::collection::vec(0..3000_usize, 0..6)) {
+        fn checksum_does_not_depend_on_how_input_is_split(
+            bytes in proptest::collection::vec(any::<u8>(), 0..3000),
+            cuts in proptest::collection::vec(0..3000_usize, 0..6),
+        ) {
             let mut cuts: Vec<usize> = cuts.into_iter().map(|cut| cut.min(bytes.len())).chain([0, bytes.len()]).collect();
             cuts.sort_unstable();
             let mut checksum = BlockChecksum::default();
             cuts.windows(2).for_each(|cut| checksum.update(&bytes[cut[0]..cut[1]]));
-            let crcs: Vec<u8> = bytes.chunks(BYTES_PER_CRC).flat_map(|stretch| crc32c(stretch).to_be_bytes()).collect();
+            let crcs: Vec<u8> = bytes.chunks(BYTES_PER_CRC).flat_map(|chunk| crc32c(chunk).to_be_bytes()).collect();
             let expected = Finished { md5: md5(&crcs), count: crcs.len() as u64 / 4, crc32c: crc32c(&bytes) };
             prop_assert_eq!(checksum.finish(), expected);
         }

@@ -1,8 +1,10 @@
-//! Buckets as a filesystem: what every door to them (WebHDFS, the protocol of HDFS, the command line) does by the same rules.
+//! A filesystem view of buckets, which the HDFS gateway, WebHDFS and the command line share.
 //!
-//! [`path`] says where a path leads, [`status`] how files and directories are described, [`acl`] what POSIX lists of rights are. Errors are those of the
-//! operations; each door has its own words for them. Rules that only Hadoop's older calls have, such as a rename that answers `false`, are at
-//! [`FileSystem::move_to`].
+//! Start with [`FileSystem`]. The module [`path`] resolves paths, [`status`] describes files and directories, and
+//! [`acl`] implements POSIX ACLs.
+//!
+//! Methods return the errors of the underlying OM operations, and each protocol translates them for its clients.
+//! [`FileSystem::move_to`] implements the rules of Hadoop's legacy rename, which returns `false` instead of an error.
 
 pub mod acl;
 mod buckets;
@@ -24,10 +26,35 @@ use crate::client::Client;
 use crate::context::CallContext;
 use crate::read::KeyReader;
 
-/// LIMIT: entries that are asked for at a time.
+/// LIMIT: number of directory entries per list request.
 const PAGE: u32 = 1000;
 
-/// See the module. Clones share what they know.
+/// Provides files and directories on top of volumes and buckets.
+///
+/// Methods take a [`ResolvedPath`], which [`FileSystem::find`] creates from a string. Cloning is cheap, and clones
+/// share the client and a cache of bucket properties.
+///
+/// # Examples
+/// Directories need a bucket with the `FILE_SYSTEM_OPTIMIZED` layout.
+///
+/// ```no_run
+/// # use ozone_client::{CallContext, Client};
+/// # async fn example(client: Client, ctx: &CallContext) -> Result<(), ozone_common::Error> {
+/// use ozone_client::fs::path::Root;
+/// use ozone_client::fs::{Creation, FileSystem};
+///
+/// let fs = FileSystem::new(client, Root::Volumes);
+/// fs.make_directory(ctx, &fs.find("/analytics/events/2025")?, 0o755, false).await?;
+///
+/// let path = fs.find("/analytics/events/2025/january.csv")?;
+/// let creation = Creation { overwrite: false, mode: 0o644, block_size: 0, only_last: true };
+/// let mut writer = fs.create(ctx, &path, creation).await?;
+/// writer.write("day,count\n".into()).await?;
+/// writer.close().await?;
+///
+/// assert_eq!(fs.status(ctx, &path).await?.length, 10);
+/// # Ok(()) }
+/// ```
 #[derive(Clone)]
 pub struct FileSystem {
     client: Client,
@@ -35,62 +62,71 @@ pub struct FileSystem {
     buckets: Buckets,
 }
 
-/// A page of a directory.
+/// One page of a directory listing.
 #[derive(Clone, Debug, Default)]
 pub struct Listing {
-    /// In the order of their names, where a directory's ends with `/`.
+    /// The entries, sorted by name. A directory sorts as if its name ended with `/`.
     pub entries: Vec<FileStatus>,
-    /// Whether there is more behind the last.
+    /// Whether more entries follow the last one.
     pub more: bool,
 }
 
-/// What a directory adds up to, with what it may hold.
+/// The usage and quotas of a directory tree.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Summary {
-    /// Bytes, files, directories, bytes after replication.
+    /// The total length, the numbers of files and directories, and the space consumed after replication.
     pub used: om::ContentSummary,
-    /// Most files and directories; `None` = no bound of its own.
+    /// Maximum number of files and directories, or `None` if the directory has no such quota.
     pub quota_names: Option<u64>,
-    /// Most bytes after replication.
+    /// Maximum number of bytes after replication, or `None` if the directory has no such quota.
     pub quota_bytes: Option<u64>,
 }
 
 impl FileSystem {
-    /// The filesystem whose `/` is `root`.
+    /// Creates a filesystem whose `/` is `root`.
     pub fn new(client: Client, root: Root) -> Self {
         Self { client, root, buckets: Buckets::default() }
     }
 
-    /// The same buckets with another `/`.
+    /// Returns a filesystem that shares this one's client and cache, and whose `/` is `root`.
     pub fn with_root(&self, root: Root) -> Self {
         Self { root, ..self.clone() }
     }
 
-    /// The client that it goes through.
+    /// Returns the underlying client.
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// Finds what an absolute path names.
+    /// Resolves an absolute path. This does not contact the cluster, so the path need not exist.
     ///
     /// # Errors
-    /// `InvalidPath`.
+    /// `InvalidPath` if the path is relative or has a `.` or `..` component.
     pub fn find(&self, path: &str) -> Result<Place, Error> {
         self.root.find(path)
     }
 
-    /// A bucket as writers need it, which may be as it was a few seconds ago.
+    /// Returns the properties of a bucket, which writers need. The result is cached and may be a few seconds old.
     ///
     /// # Errors
-    /// `BucketNotFound`, `VolumeNotFound`.
+    /// `BucketNotFound` or `VolumeNotFound` if the bucket or its volume does not exist.
     pub async fn bucket(&self, ctx: &CallContext, address: &om::BucketAddress) -> Result<om::BucketInfo, Error> {
         self.buckets.get(&self.client, ctx, address).await
     }
 
-    /// Describes a file or directory.
+    /// Returns the status of a file or directory.
     ///
     /// # Errors
-    /// `KeyNotFound`, `BucketNotFound`, `VolumeNotFound`.
+    /// `KeyNotFound`, `BucketNotFound` or `VolumeNotFound` if the path does not exist.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use ozone_client::{CallContext, fs::FileSystem};
+    /// # async fn example(fs: &FileSystem, ctx: &CallContext) -> Result<(), ozone_common::Error> {
+    /// let status = fs.status(ctx, &fs.find("/analytics/events/wal")?).await?;
+    /// println!("{} bytes, owner {}, mode {:o}", status.length, status.owner, status.mode);
+    /// # Ok(()) }
+    /// ```
     pub async fn status(&self, ctx: &CallContext, place: &Place) -> Result<FileStatus, Error> {
         match place {
             Place::Top => Ok(FileStatus::directory(Bytes::new(), String::new(), 0)),
@@ -101,15 +137,15 @@ impl FileSystem {
             Place::In(bucket, path) => {
                 let request = om::GetStatus { bucket: Some(bucket.clone()), path: path.clone() };
                 let info = self.client.get_status(ctx, request).await?.info;
-                Ok(info.ok_or_else(|| Error::internal("a path is not described"))?.into())
+                Ok(info.ok_or_else(|| Error::internal("the OM's response to GetStatus has no key info"))?.into())
             }
         }
     }
 
-    /// The same, `None` where nothing is there.
+    /// Returns the status of a file or directory, or `None` if the path does not exist.
     ///
     /// # Errors
-    /// Others than that.
+    /// Any other error of [`FileSystem::status`].
     pub async fn look(&self, ctx: &CallContext, place: &Place) -> Result<Option<FileStatus>, Error> {
         match self.status(ctx, place).await {
             Ok(status) => Ok(Some(status)),
@@ -118,10 +154,13 @@ impl FileSystem {
         }
     }
 
-    /// A page of what is directly in a directory, behind `after`, a name. Of a file: itself, without a name. A page may be shorter than `limit` though more follows.
+    /// Returns one page of a directory's direct children, starting after the name `after`.
+    ///
+    /// A page may have fewer than `limit` entries even if more follow. Listing a file returns the file itself, with an
+    /// empty name. [`FileSystem::entries`] iterates over all pages.
     ///
     /// # Errors
-    /// As [`FileSystem::status`].
+    /// The same as [`FileSystem::status`].
     pub async fn list(&self, ctx: &CallContext, place: &Place, after: &[u8], limit: u32) -> Result<Listing, Error> {
         let start_after = || String::from_utf8_lossy(after).into_owned();
         match place {
@@ -150,7 +189,8 @@ impl FileSystem {
                 Ok(Listing::default())
             }
             Place::In(bucket, path) => {
-                // Behind a directory's name comes what begins with that and a sign below `/`: it was listed before.
+                // A directory sorts as `name/`. Resume from there, because names that continue with a character lower
+                // than `/` were already listed.
                 let mut start_after = after.to_vec();
                 if !after.is_empty() && self.is_known_directory(ctx, &place.join(after)?).await? {
                     start_after.push(b'/');
@@ -160,7 +200,7 @@ impl FileSystem {
                 match self.client.list_status(ctx, request).await {
                     Ok(page) => {
                         let mut entries: Vec<FileStatus> = page.keys.into_iter().map(FileStatus::from).collect();
-                        // A directory that the caller may not look at comes once more.
+                        // If the caller may not stat the directory `after`, the OM lists it again. Skip it.
                         let again = entries.iter().position(|entry| entry.is_directory && entry.name == after);
                         entries.drain(..again.map_or(0, |at| at + 1));
                         if page.truncated {
@@ -178,8 +218,24 @@ impl FileSystem {
         }
     }
 
-    /// All that [`FileSystem::list`] gives, with one page held at a time. `context` is called for each page, so each may have its own deadline. An error is the
-    /// last item.
+    /// Returns a stream of all entries that [`FileSystem::list`] would return, holding one page in memory at a time.
+    ///
+    /// `context` is called for each page, so each request can have its own deadline. The stream ends after an error.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use ozone_client::{CallContext, fs::FileSystem};
+    /// # async fn example(fs: &FileSystem, ctx: &CallContext) -> Result<(), ozone_common::Error> {
+    /// use futures::TryStreamExt;
+    ///
+    /// let directory = fs.find("/analytics/events/2025")?;
+    /// let mut entries = fs.entries(|| ctx.renewed(Duration::from_secs(30)), &directory);
+    /// while let Some(entry) = entries.try_next().await? {
+    ///     println!("{}: {} bytes", String::from_utf8_lossy(&entry.name), entry.length);
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn entries<'a>(
         &'a self,
         context: impl Fn() -> CallContext + Send + 'a,
@@ -193,7 +249,7 @@ impl FileSystem {
                 let next = match page.entries.last() {
                     _ if !page.more => None,
                     Some(last) => Some(last.name.clone()),
-                    None => return Err(Error::internal("a listing cannot go on behind an empty page")),
+                    None => return Err(Error::internal("cannot continue the listing after an empty page")),
                 };
                 Ok(Some((stream::iter(page.entries).map(Ok::<FileStatus, Error>), next)))
             }
@@ -201,7 +257,8 @@ impl FileSystem {
         pages.try_flatten().boxed()
     }
 
-    /// Whether it is a directory, as far as the caller may know: the right to list a name is not that to look at it.
+    /// Returns whether `location` is a directory. Returns `false` if the caller may not stat it, which is possible even
+    /// if the caller may list its parent.
     async fn is_known_directory(&self, ctx: &CallContext, place: &Place) -> Result<bool, Error> {
         match self.look(ctx, place).await {
             Err(error) if error.code == ErrorCode::PermissionDenied => Ok(false),
@@ -209,11 +266,22 @@ impl FileSystem {
         }
     }
 
-    /// Makes a directory with permission bits `mode`; those above it too, unless `only_last`. One that is there stays as it is. A volume or bucket is a
-    /// directory as well.
+    /// Creates a directory with the permission bits `mode`, and any missing parents unless `only_last` is set.
+    ///
+    /// An existing directory is left unchanged. Volumes and buckets count as directories, so this can create them too.
     ///
     /// # Errors
-    /// `NotADirectory`: a file is there, or above it; `DirectoryNotFound`: none is above it; `InvalidPath`: a name with `:`, or `.reserved` at a bucket's top.
+    /// - `NotADirectory` if the path or one of its ancestors is a file.
+    /// - `DirectoryNotFound` if `only_last` is set and the parent does not exist.
+    /// - `InvalidPath` if a name contains `:`, or the path starts with `.reserved` at the top of a bucket.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use ozone_client::{CallContext, fs::FileSystem};
+    /// # async fn example(fs: &FileSystem, ctx: &CallContext) -> Result<(), ozone_common::Error> {
+    /// fs.make_directory(ctx, &fs.find("/analytics/events/2025/01")?, 0o755, false).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn make_directory(
         &self,
         ctx: &CallContext,
@@ -224,7 +292,7 @@ impl FileSystem {
         place.check_new()?;
         let or_there = async |made: Result<(), Error>| match made.as_ref().map_err(|error| error.code) {
             Err(ErrorCode::VolumeAlreadyExists | ErrorCode::BucketAlreadyExists) => Ok(()),
-            // The right to make one is judged first, and not needed.
+            // The OM checks the create permission first, but the caller does not need it for an existing directory.
             Err(ErrorCode::PermissionDenied) if self.is_known_directory(ctx, place).await? => Ok(()),
             _ => made,
         };
@@ -259,12 +327,28 @@ impl FileSystem {
         }
     }
 
-    /// Gives a file or directory another path in its bucket, in one step. `replace` lets a file take the place of a file, and a directory that of an empty one.
-    /// `call`, unless it is 0, names the request of somebody who may repeat it through another client: it succeeds again while the entry is where it put it.
+    /// Atomically renames a file or directory within its bucket.
+    ///
+    /// With `replace`, a file can replace a file, and a directory can replace an empty directory.
+    ///
+    /// `call` is 0 or an id that makes the request idempotent, for a caller that may retry through another client. A
+    /// repeated request succeeds as long as the entry that it renamed is still at `to`.
     ///
     /// # Errors
-    /// `KeyNotFound`, `DirectoryNotFound`: no source, or no directory for the target; `KeyAlreadyExists`; `InvalidArgument`: into itself, or another bucket;
-    /// `InvalidPath`: a target that [`FileSystem::make_directory`] refuses.
+    /// - `KeyNotFound` or `DirectoryNotFound` if the source or the target's parent does not exist.
+    /// - `KeyAlreadyExists` if the target exists and cannot be replaced.
+    /// - `InvalidArgument` if the target is inside the source or in another bucket.
+    /// - `InvalidPath` if the target has a name that [`FileSystem::make_directory`] rejects.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use ozone_client::{CallContext, fs::FileSystem};
+    /// # async fn example(fs: &FileSystem, ctx: &CallContext) -> Result<(), ozone_common::Error> {
+    /// let from = fs.find("/analytics/events/_temporary")?;
+    /// let to = fs.find("/analytics/events/2025")?;
+    /// fs.rename(ctx, &from, &to, false, 0).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn rename(
         &self,
         ctx: &CallContext,
@@ -278,21 +362,23 @@ impl FileSystem {
             return Err(Error::invalid("volumes and buckets cannot be renamed"));
         };
         if bucket != other {
-            let text = "files and directories can be renamed within a bucket only: copy them, and delete the old ones";
+            let text = "cannot rename across buckets; copy the files and delete the originals instead";
             return Err(Error::invalid(text));
         }
         if from.is_empty() || to.is_empty() {
-            return Err(Error::invalid("the root of a bucket cannot be renamed, nor anything take its place"));
+            return Err(Error::invalid("the root of a bucket cannot be renamed or replaced"));
         }
         let (bucket, from, to) = (Some(bucket.clone()), from.clone(), to.clone());
         let request = om::RenameKey { bucket, from, to, replace, call, ..om::RenameKey::default() };
         self.client.rename_key(ctx, request).await.map(drop)
     }
 
-    /// Rename as Hadoop's older call has it: into a directory that is there. Says where it is then; `None` where it cannot be.
+    /// Renames like Hadoop's legacy `rename`: if `to` is an existing directory, moves `from` into it.
+    ///
+    /// Returns the new path, or `None` if the rename is not possible, for example because the source does not exist.
     ///
     /// # Errors
-    /// Only those that are nobody's request's fault.
+    /// Only failures that Hadoop does not report as `false`, such as `PermissionDenied` or `Unavailable`.
     pub async fn move_to(
         &self,
         ctx: &CallContext,
@@ -303,7 +389,7 @@ impl FileSystem {
         if from == to {
             return Ok(self.look(ctx, from).await?.filter(|it| !it.is_directory).map(|_| to.clone()));
         }
-        // Mostly nothing is there, and one question does.
+        // The target usually does not exist, so try the rename first and save a request.
         if let Some(to) = self.try_rename(ctx, from, to.clone(), call).await? {
             return Ok(Some(to));
         }
@@ -328,11 +414,25 @@ impl FileSystem {
         }
     }
 
-    /// Deletes a file or directory; `false` where nothing is there, and for a root, which stays. It does not go to the trash: Hadoop's clients move there what they
-    /// want to keep.
+    /// Deletes a file or directory. Returns `false` if the path does not exist or is the root, which is never deleted.
+    ///
+    /// This bypasses the trash, because Hadoop's clients move files to the trash themselves.
     ///
     /// # Errors
-    /// `DirectoryNotEmpty` unless `recursive`; `BucketNotEmpty`, `VolumeNotEmpty`, `ContainsSnapshot`.
+    /// - `DirectoryNotEmpty` if the directory has entries and `recursive` is not set.
+    /// - `BucketNotEmpty` if a bucket has unfinished uploads, or has keys and `recursive` is not set.
+    /// - `VolumeNotEmpty` if a volume has buckets.
+    /// - `ContainsSnapshot` if the directory has snapshots.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use ozone_client::{CallContext, fs::FileSystem};
+    /// # async fn example(fs: &FileSystem, ctx: &CallContext) -> Result<(), ozone_common::Error> {
+    /// if !fs.delete(ctx, &fs.find("/analytics/events/2024")?, true).await? {
+    ///     println!("the directory did not exist");
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn delete(&self, ctx: &CallContext, place: &Place, recursive: bool) -> Result<bool, Error> {
         let deleted = match place {
             Place::In(bucket, path) if !path.is_empty() => {
@@ -348,7 +448,10 @@ impl FileSystem {
             }
             root => {
                 if !recursive && !self.list(ctx, root, b"", 1).await?.entries.is_empty() {
-                    return Err(Error::new(ErrorCode::DirectoryNotEmpty, "the root is not empty"));
+                    return Err(Error::new(
+                        ErrorCode::DirectoryNotEmpty,
+                        "cannot delete the root directory: it is not empty",
+                    ));
                 }
                 return Ok(false);
             }
@@ -362,7 +465,8 @@ impl FileSystem {
 
     async fn delete_bucket(&self, ctx: &CallContext, bucket: &om::BucketAddress, recursive: bool) -> Result<(), Error> {
         let request = om::DeleteBucket { address: Some(bucket.clone()) };
-        // Asked first, so that a refusal for rights or snapshots costs no file. A link goes at once, and what it leads to stays.
+        // Try to delete the bucket before emptying it, so that no file is lost if permissions or snapshots prevent the
+        // delete. This also deletes a link without touching the bucket that it points to.
         match self.client.delete_bucket(ctx, request.clone()).await {
             Err(error) if recursive && error.code == ErrorCode::BucketNotEmpty => {
                 self.empty(ctx, bucket).await?;
@@ -372,16 +476,20 @@ impl FileSystem {
         }
     }
 
-    /// Deletes all that is in a bucket; nothing where uploads or snapshots would keep the bucket from being deleted afterwards.
+    /// Deletes all contents of a bucket. Deletes nothing if uploads or snapshots would prevent deleting the bucket
+    /// afterwards.
     async fn empty(&self, ctx: &CallContext, bucket: &om::BucketAddress) -> Result<(), Error> {
         let request = om::ListUploads { bucket: Some(bucket.clone()), limit: 1, ..om::ListUploads::default() };
         if !self.client.list_uploads(ctx, request).await?.uploads.is_empty() {
-            let text = "the bucket has unfinished multipart uploads: abort them first";
+            let text = "cannot delete the bucket: it has unfinished multipart uploads; abort them first";
             return Err(Error::new(ErrorCode::BucketNotEmpty, text));
         }
         let place = &Place::In(bucket.clone(), Bytes::new());
         if self.summary(ctx, place).await?.used.snapshots != 0 {
-            return Err(Error::new(ErrorCode::ContainsSnapshot, "directories in it have snapshots: delete them first"));
+            return Err(Error::new(
+                ErrorCode::ContainsSnapshot,
+                "cannot delete the bucket: its directories have snapshots; delete them first",
+            ));
         }
         loop {
             let page = self.list(ctx, place, b"", PAGE).await?;
@@ -394,10 +502,10 @@ impl FileSystem {
         }
     }
 
-    /// What a file, or a directory with all below it, adds up to.
+    /// Returns the usage and quotas of a file, or of a directory and all its descendants.
     ///
     /// # Errors
-    /// As [`FileSystem::status`].
+    /// The same as [`FileSystem::status`].
     pub async fn summary(&self, ctx: &CallContext, place: &Place) -> Result<Summary, Error> {
         match place {
             Place::In(bucket, path) => {
@@ -413,7 +521,7 @@ impl FileSystem {
                 while let Some(entry) = entries.try_next().await? {
                     let child = above.join(&entry.name)?;
                     let below = match Box::pin(self.summary(ctx, &child)).await {
-                        // A link that leads nowhere, or a bucket that was deleted meanwhile.
+                        // Skip a dangling link, or a bucket that was deleted concurrently.
                         Err(error) if is_absent(&error) => continue,
                         summary => summary?.used,
                     };
@@ -427,34 +535,59 @@ impl FileSystem {
         }
     }
 
-    /// Changes what only filesystems know of a file or directory: `set` says what, its bucket and path apart.
+    /// Changes the mode, owner, group, times or extended attributes of a file or directory.
+    ///
+    /// `set` lists the changes. Its `bucket` and `path` fields are ignored.
     ///
     /// # Errors
-    /// `KeyNotFound`, `PermissionDenied`, `AttributeNotFound`; `NotSupported` for what is not in a bucket.
+    /// - `KeyNotFound` if the path does not exist.
+    /// - `PermissionDenied` if the caller may not make the change.
+    /// - `AttributeNotFound` if an extended attribute to remove does not exist.
+    /// - `NotSupported` if the path is not in a bucket.
     pub async fn set_attributes(&self, ctx: &CallContext, place: &Place, set: om::SetAttributes) -> Result<(), Error> {
         let (bucket, path) = self.entry(place, "attributes")?;
         if path.is_empty() {
-            // A bucket's own directory has no row: its owner is changed by `ozone sh bucket setowner`, and the rest is as it is.
+            // A bucket's root directory has no row. Its owner is changed with `ozone sh bucket setowner`, and changes
+            // of its mode, group and times are ignored.
             let known = set.extended.is_empty() && set.removed.is_empty() && set.owner.is_none();
-            let refusal =
-                Error::new(ErrorCode::NotSupported, "the root of a bucket has no owner or attributes of its own here");
+            let refusal = Error::new(
+                ErrorCode::NotSupported,
+                "cannot set the owner or extended attributes of a bucket's root directory",
+            );
             return if known { Ok(()) } else { Err(refusal) };
         }
         self.client.set_attributes(ctx, om::SetAttributes { bucket: Some(bucket), path, ..set }).await.map(drop)
     }
 
-    /// The bucket and path of a place.
+    /// Splits `location` into its bucket and path. `feature` names the unsupported feature in the error for a volume.
     fn entry(&self, place: &Place, what: &str) -> Result<(om::BucketAddress, Bytes), Error> {
         match place {
             Place::In(bucket, path) => Ok((bucket.clone(), path.clone())),
-            _ => Err(Error::new(ErrorCode::NotSupported, format!("volumes have no {what}"))),
+            _ => Err(Error::new(ErrorCode::NotSupported, format!("volumes do not support {what}"))),
         }
     }
 
-    /// Begins to read a file from `offset` on: `length` bytes, or to its end. There is no reader where it has no bytes there.
+    /// Opens a file to read `length` bytes from `offset`, or to the end of the file if `length` is `None`.
+    ///
+    /// Returns the file's status and a reader. The reader is `None` if the range contains no bytes.
     ///
     /// # Errors
-    /// As [`FileSystem::locate`].
+    /// The same as [`FileSystem::locate`].
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use ozone_client::{CallContext, fs::FileSystem};
+    /// # async fn example(fs: &FileSystem, ctx: &CallContext) -> Result<(), ozone_common::Error> {
+    /// let (status, reader) = fs.open(ctx, &fs.find("/analytics/events/wal")?, 0, None).await?;
+    /// let mut data: Vec<u8> = Vec::new();
+    /// if let Some(mut reader) = reader {
+    ///     while let Some(bytes) = reader.next().await? {
+    ///         data.extend_from_slice(&bytes);
+    ///     }
+    /// }
+    /// assert_eq!(data.len() as u64, status.length);
+    /// # Ok(()) }
+    /// ```
     pub async fn open(
         &self,
         ctx: &CallContext,
@@ -463,17 +596,18 @@ impl FileSystem {
         length: Option<u64>,
     ) -> Result<(FileStatus, Option<KeyReader>), Error> {
         let found = self.locate(ctx, place, offset, length.unwrap_or(0)).await?;
-        let (bucket, _) = self.entry(place, "bytes")?;
+        let (bucket, _) = self.entry(place, "file data")?;
         let status = FileStatus::from(found.info.clone().unwrap_or_default());
         let end = length.map_or(status.length, |length| offset.saturating_add(length).min(status.length));
         let reader = (offset < end).then(|| self.client.reader(ctx, &bucket, &found, offset..end)).transpose()?;
         Ok((status, reader))
     }
 
-    /// Finds a file to read from it, with where its bytes from `offset` on are; `length` 0 = to the end.
+    /// Looks up a file and the locations of the blocks that hold `length` bytes from `offset`. A `length` of 0 means to
+    /// the end of the file.
     ///
     /// # Errors
-    /// `KeyNotFound`; `NotAFile` for a directory.
+    /// `KeyNotFound` if the file does not exist, or `NotAFile` if the path is a directory.
     pub async fn locate(
         &self,
         ctx: &CallContext,
@@ -481,7 +615,7 @@ impl FileSystem {
         offset: u64,
         length: u64,
     ) -> Result<om::KeyFound, Error> {
-        let not_a_file = || Error::new(ErrorCode::NotAFile, "it is a directory");
+        let not_a_file = || Error::new(ErrorCode::NotAFile, "cannot read the path: it is a directory");
         let Place::In(bucket, path) = place else { return Err(not_a_file()) };
         if path.is_empty() {
             return Err(not_a_file());
@@ -506,16 +640,17 @@ impl FileSystem {
     }
 }
 
-/// Whether nothing is at a path, whatever is missing of it.
+/// Returns whether `error` means that a path, or any of its ancestors, does not exist.
 fn is_absent(error: &Error) -> bool {
     use ErrorCode::{BucketNotFound, DirectoryNotFound, KeyNotFound, SnapshotNotFound, VolumeNotFound};
     matches!(error.code, KeyNotFound | DirectoryNotFound | BucketNotFound | VolumeNotFound | SnapshotNotFound)
 }
 
-/// How many entries of a page to hand out, so that the next page repeats none even if the last one is deleted meanwhile.
+/// Returns how many entries of a page to return, so that the next page repeats none even if the last one is deleted.
 ///
-/// A caller goes on by a bare name. The directory `d` sorts as `d/`, behind `d.old`; once it is gone, its name is taken for a file's, which sorts before `d.old`.
-/// So such a directory is left to the next page. A page that has no better end stays whole.
+/// A caller resumes a listing with a bare name. The directory `d` sorts as `d/`, after `d.old`. Once `d` is deleted,
+/// its name is treated as a file name, which sorts before `d.old`. Such a directory is therefore left for the next
+/// page. A page without a safe last entry is returned whole.
 fn resumable_count(entries: &[FileStatus]) -> usize {
     let last_pair = entries.windows(2).rposition(|pair| !pair[0].name.starts_with(&pair[1].name));
     last_pair.map_or(entries.len(), |at| at + 2)

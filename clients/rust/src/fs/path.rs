@@ -1,34 +1,36 @@
-//! Where the paths of a filesystem lead.
+//! Resolves filesystem paths to volumes, buckets and keys.
 
 use bytes::Bytes;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::BucketAddress;
 
-/// Below this path everything is there as `/VOLUME/BUCKET/PATH`, whatever `/` leads to.
+/// The directory under which every bucket is reachable as `/VOLUME/BUCKET/PATH`, regardless of the [`Root`].
 pub const ALL_VOLUMES: &str = "/.reserved/volumes";
-/// Below this one HDFS has all of `/` again, undecrypted, for distcp. Nothing is decrypted here, so it is the same.
+/// Under this directory HDFS mirrors `/` without decryption, for distcp. The filesystem never decrypts, so the path is
+/// an alias of `/`.
 const RAW: &str = "/.reserved/raw";
-/// The directory of both, which is in no bucket.
+/// The parent of [`ALL_VOLUMES`] and [`RAW`]. It is not stored in any bucket.
 const RESERVED: &[u8] = b".reserved";
 
-/// What a path names.
+/// A path that has been resolved to a position in the namespace. The position need not exist.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Place {
-    /// Above all volumes.
+    /// The directory that contains all volumes.
     Top,
     /// A volume.
     Volume(String),
-    /// What is in a bucket: a path without slashes at its ends; empty for the bucket's own directory.
+    /// A bucket and a path within it. The path has no leading or trailing slash, and is empty for the bucket's root.
     In(BucketAddress, Bytes),
 }
 
 impl Place {
-    /// The place of `name` in this directory.
+    /// Returns the path of the child `name` of this directory.
     ///
     /// # Errors
-    /// `InvalidPath` where a volume or bucket cannot be called that.
+    /// `InvalidPath` if the child is a volume or bucket and `name` is not valid UTF-8.
     pub fn join(&self, name: &[u8]) -> Result<Self, Error> {
-        let text = || String::from_utf8(name.to_vec()).map_err(|_| invalid(&String::from_utf8_lossy(name), "no UTF-8"));
+        let text =
+            || String::from_utf8(name.to_vec()).map_err(|_| invalid(&String::from_utf8_lossy(name), "not valid UTF-8"));
         Ok(match self {
             Self::Top => Self::Volume(text()?),
             Self::Volume(volume) => Self::In(BucketAddress { volume: volume.clone(), bucket: text()? }, Bytes::new()),
@@ -37,7 +39,7 @@ impl Place {
         })
     }
 
-    /// The last part of its path; empty for what has no name here.
+    /// Returns the last component of the path, which is empty for [`Self::Top`].
     pub fn name(&self) -> &[u8] {
         match self {
             Self::Top => b"",
@@ -47,16 +49,17 @@ impl Place {
         }
     }
 
-    /// Refuses it as the place of something new where Hadoop's clients could not use that. What S3 put at such a place can still be read, renamed and deleted.
+    /// Checks that Hadoop's clients could use a new file or directory at this path. A key that was written to a
+    /// rejected path over S3 can still be read, renamed and deleted.
     ///
     /// # Errors
-    /// `InvalidPath`.
+    /// `InvalidPath` if the path contains `:` or starts with `.reserved`.
     pub(super) fn check_new(&self) -> Result<(), Error> {
         let Self::In(_, path) = self else { return Ok(()) };
         let why = if path.contains(&b':') {
-            "Hadoop's clients cannot list a directory that has a name with `:`"
+            "Hadoop's clients cannot list a directory that contains a name with `:`"
         } else if path.split(|byte| *byte == b'/').next() == Some(RESERVED) {
-            "`.reserved` cannot be made at the top of a bucket"
+            "`.reserved` cannot be created at the top of a bucket"
         } else {
             return Ok(());
         };
@@ -64,13 +67,22 @@ impl Place {
     }
 }
 
-/// What `/` leads to.
+/// Selects the part of the namespace that `/` refers to.
+///
+/// # Examples
+/// ```
+/// use ozone_client::fs::path::Root;
+///
+/// let bucket: Root = "/analytics/events".parse()?;
+/// assert_eq!(bucket.find("/2025")?, Root::Volumes.find("/analytics/events/2025")?);
+/// # Ok::<(), ozone_common::Error>(())
+/// ```
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Root {
-    /// All volumes.
+    /// `/` contains all volumes, so paths have the form `/VOLUME/BUCKET/PATH`.
     #[default]
     Volumes,
-    /// One bucket, so that paths are as short as HDFS has them.
+    /// `/` is the root of one bucket, so paths are as short as in HDFS.
     Bucket(BucketAddress),
 }
 
@@ -83,22 +95,22 @@ impl std::str::FromStr for Root {
             Some([volume, bucket]) if !volume.is_empty() && !bucket.is_empty() => {
                 Ok(Self::Bucket(BucketAddress { volume: (*volume).to_owned(), bucket: (*bucket).to_owned() }))
             }
-            _ => Err(Error::invalid(format!("`{text}` is neither `/` nor `/VOLUME/BUCKET`"))),
+            _ => Err(Error::invalid(format!("invalid root `{text}`: expected `/` or `/VOLUME/BUCKET`"))),
         }
     }
 }
 
 impl Root {
-    /// Finds what an absolute path names. Slashes in a row count as one.
+    /// Resolves an absolute path. Consecutive slashes count as one.
     ///
     /// # Errors
-    /// `InvalidPath`: it is relative, or has a part `.` or `..`.
+    /// `InvalidPath` if the path is relative or has a `.` or `..` component.
     pub fn find(&self, path: &str) -> Result<Place, Error> {
         if !path.starts_with('/') {
-            return Err(invalid(path, "an absolute path is needed"));
+            return Err(invalid(path, "the path must be absolute"));
         }
         if path.split('/').any(|part| part == "." || part == "..") {
-            return Err(invalid(path, "`.` and `..` are no names"));
+            return Err(invalid(path, "the path must not have a `.` or `..` component"));
         }
         let below = |directory| path.strip_prefix(directory).filter(|rest| rest.is_empty() || rest.starts_with('/'));
         let of_all = below(ALL_VOLUMES);
@@ -115,7 +127,8 @@ impl Root {
         Ok(Place::In(bucket, rest.join("/").into()))
     }
 
-    /// Whether it is `/.reserved`, which only S3 can make. The paths of entries below it lead elsewhere, into other buckets even, so nobody who walks `/` may be told of them.
+    /// Returns whether `location` is a real `/.reserved` directory, which only S3 can create. The paths of its entries
+    /// resolve elsewhere, even to other buckets, so a client that walks `/` must not see them.
     pub(super) fn is_shadowed(&self, place: &Place) -> bool {
         matches!((self, place), (Self::Bucket(root), Place::In(bucket, path)) if path == RESERVED && root == bucket)
     }

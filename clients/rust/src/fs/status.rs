@@ -1,56 +1,59 @@
-//! A file or directory as filesystems describe it.
+//! The metadata of files and directories.
 
 use bytes::Bytes;
 use ozone_common::replication::Replication;
 use ozone_proto::om::v1 as om;
 
-/// Bytes that a file's blocks are said to have, where its writer did not say: HDFS's usual.
+/// The block size that is reported for a file whose writer did not choose one. This is the default of HDFS.
 pub const BLOCK_SIZE: u64 = 128 << 20;
-/// Permission bits of what nobody gave any.
+/// Default permission bits.
 const FILE_MODE: u32 = 0o644;
 const DIRECTORY_MODE: u32 = 0o755;
 
-/// See the module.
+/// The metadata of a file or directory, like the result of `stat`.
 #[derive(Clone, PartialEq, Debug)]
 pub struct FileStatus {
-    /// The last part of its path.
+    /// The last component of the path.
     pub name: Bytes,
-    /// Else it is a file.
+    /// Whether this is a directory rather than a file.
     pub is_directory: bool,
-    /// Bytes.
+    /// Length of the file in bytes, or 0 for a directory.
     pub length: u64,
-    /// UTC.
+    /// Modification time, in milliseconds since the Unix epoch.
     pub modified_ms: u64,
-    /// UTC; the same where nobody ever set it.
+    /// Access time, in milliseconds since the Unix epoch. It equals `modified_ms` unless it was set explicitly.
     pub accessed_ms: u64,
-    /// Permission bits, which are kept and judged by nobody.
+    /// Permission bits. They are stored but not enforced.
     pub mode: u32,
-    /// User.
+    /// The name of the owning user.
     pub owner: String,
-    /// Group; may be empty, see [`FileStatus::group`].
+    /// The name of the owning group. It may be empty; [`FileStatus::group()`] then returns a default.
     pub group: String,
-    /// Copies; 1 where it is erasure-coded, 0 for a directory.
+    /// Number of replicas: 1 for an erasure-coded file, and 0 for a directory.
     pub replication: u32,
-    /// How its bytes are kept; `None` for a directory.
+    /// The file's replication or erasure coding, or `None` for a directory.
     pub kept: Option<Replication>,
-    /// Bytes of a block, as its writer asked for; 0 for a directory.
+    /// The block size in bytes that the file's writer requested, or 0 for a directory.
     pub block_size: u64,
-    /// The same while its bytes stay and others only come behind them, except that an append to an empty or inline file changes it; never 0.
+    /// A nonzero id of the file's content. It changes when the data is replaced, but not on an append, unless the file
+    /// was empty or inline.
     pub content: u64,
-    /// Changes with every write, also an append.
+    /// A number that changes with every write, including an append.
     pub generation: u64,
-    /// Of the writer that has it open; 0 = nobody.
+    /// The lease of the writer that has the file open, or 0 if the file is closed.
     pub lease: u64,
-    /// Of the writer that opened it last, also once it is closed; 0 where none did, and in listings.
+    /// The lease of the writer that last opened the file, even if the file is closed now. It is 0 if no writer has
+    /// opened the file, and in listings.
     pub last_lease: u64,
-    /// Its bytes can be read over S3 only.
+    /// Whether the file is encrypted, in which case it can be read only over S3.
     pub is_encrypted: bool,
-    /// With their namespace: `user.colour`. Listings have only the name of that which holds an ACL.
+    /// The extended attributes. Names include their namespace, as in `user.color`. A listing includes only the name of
+    /// the attribute that stores the ACL.
     pub extended: Vec<(String, Bytes)>,
 }
 
 impl FileStatus {
-    /// A directory that is no key: a volume or a bucket.
+    /// Returns the status of a directory that is not stored as a key: a volume or a bucket.
     pub(super) fn directory(name: Bytes, owner: String, modified_ms: u64) -> Self {
         Self {
             name,
@@ -73,7 +76,7 @@ impl FileStatus {
         }
     }
 
-    /// Its group; where nobody gave it one, that which HDFS's have then.
+    /// Returns the owning group, or the HDFS default `supergroup` if none was set.
     pub fn group(&self) -> &str {
         if self.group.is_empty() { "supergroup" } else { &self.group }
     }
@@ -117,7 +120,7 @@ impl From<om::KeyInfo> for FileStatus {
     }
 }
 
-/// What a filesystem says of a file or directory that it makes; what is usual is left out, so that rows stay short.
+/// Returns the attributes to store for a new file or directory. Default values are omitted to keep rows small.
 pub(super) fn attributes(mode: u32, is_directory: bool, block_size: u64) -> Option<om::Attributes> {
     let usual = if is_directory { DIRECTORY_MODE } else { FILE_MODE };
     let attributes = om::Attributes {

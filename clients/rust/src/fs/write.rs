@@ -1,4 +1,4 @@
-//! Files made, appended to, cut and joined.
+//! The [`FileSystem`] operations that write files: create, append, truncate and concat.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -15,27 +15,28 @@ use super::{FileSystem, status};
 use crate::context::CallContext;
 use crate::write::{FileWriter, KeyWriter, Written};
 
-/// Bound of one step of those that may take long.
+/// Timeout of each step of a long-running operation.
 const STEP: Duration = Duration::from_secs(60);
 
-/// How a file is made.
+/// Options for creating a file.
 #[derive(Clone, Copy, Debug)]
 pub struct Creation {
-    /// In the place of a file that is there; else that is `KeyAlreadyExists`.
+    /// Whether to replace an existing file. If `false`, an existing file causes `KeyAlreadyExists`.
     pub overwrite: bool,
-    /// Permission bits.
+    /// Permission bits of the new file.
     pub mode: u32,
-    /// Bytes of a block, which is told to whoever asks; 0 = as usual.
+    /// The block size in bytes that the file's status reports, or 0 for the default. It does not affect storage.
     pub block_size: u64,
-    /// Its directory has to be there.
+    /// Whether the parent directory must already exist. If `false`, missing parents are created.
     pub only_last: bool,
 }
 
 impl Creation {
-    /// What the key-space manager is asked for.
+    /// Builds the OM request that creates the file for the lease holder `holder`.
     ///
     /// # Errors
-    /// `KeyAlreadyExists` where the place is a directory for sure; `InvalidPath` as of [`FileSystem::make_directory`].
+    /// - `KeyAlreadyExists` if the path is a volume or bucket, and so always a directory.
+    /// - `InvalidPath` if the path has a name that [`FileSystem::make_directory`] rejects.
     pub fn request(self, place: &Place, holder: String) -> Result<om::OpenFile, Error> {
         let (bucket, path) = new_file(place)?;
         let mode = if self.overwrite { OpenMode::Overwrite } else { OpenMode::Create };
@@ -52,7 +53,7 @@ impl Creation {
     }
 }
 
-/// A file's bucket and path; `None` where it can only be a directory.
+/// Returns a file's bucket and path, or `None` if `location` can only be a directory.
 fn file(place: &Place) -> Option<(om::BucketAddress, Bytes)> {
     match place {
         Place::In(bucket, path) if !path.is_empty() => Some((bucket.clone(), path.clone())),
@@ -60,17 +61,22 @@ fn file(place: &Place) -> Option<(om::BucketAddress, Bytes)> {
     }
 }
 
-/// The same of one that is to be made.
+/// Returns the bucket and path of a file that is about to be created, after validating its name.
 fn new_file(place: &Place) -> Result<(om::BucketAddress, Bytes), Error> {
     place.check_new()?;
-    file(place).ok_or_else(|| Error::new(ErrorCode::KeyAlreadyExists, "it exists already, as a directory"))
+    file(place)
+        .ok_or_else(|| Error::new(ErrorCode::KeyAlreadyExists, "cannot create the file: the path is a directory"))
 }
 
 impl FileSystem {
-    /// Makes a file, to which somebody writes who is called `holder` and renews the lease. `call`: as of [`FileSystem::rename`].
+    /// Creates a file and opens it for a remote writer, which renews the lease under the name `holder`.
+    ///
+    /// `call` makes the request idempotent, as in [`FileSystem::rename`].
     ///
     /// # Errors
-    /// `KeyAlreadyExists`: a directory is there, or a file that is not to be replaced; `DirectoryNotFound`; `NotADirectory`: a file is above it.
+    /// - `KeyAlreadyExists` if the path is a directory, or is a file and `overwrite` is not set.
+    /// - `DirectoryNotFound` if `only_last` is set and the parent does not exist.
+    /// - `NotADirectory` if an ancestor is a file.
     pub async fn open_new(
         &self,
         ctx: &CallContext,
@@ -82,35 +88,61 @@ impl FileSystem {
         self.client.open_file(ctx, om::OpenFile { call, ..creation.request(place, holder)? }).await.map_err(of_new)
     }
 
-    /// The same for a writer in this process.
+    /// Creates a file and returns a writer for it. The empty file is visible immediately.
     ///
     /// # Errors
-    /// As [`FileSystem::open_new`].
+    /// The same as [`FileSystem::open_new`].
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use ozone_client::{CallContext, fs::{Creation, FileSystem}};
+    /// # async fn example(fs: &FileSystem, ctx: &CallContext) -> Result<(), ozone_common::Error> {
+    /// let creation = Creation { overwrite: false, mode: 0o644, block_size: 0, only_last: false };
+    /// let mut writer = fs.create(ctx, &fs.find("/analytics/events/wal")?, creation).await?;
+    /// writer.write("first record\n".into()).await?;
+    /// writer.close().await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn create(&self, ctx: &CallContext, place: &Place, creation: Creation) -> Result<FileWriter, Error> {
         let request = creation.request(place, String::new())?;
         let bucket = self.bucket(ctx, request.bucket.as_ref().unwrap_or(&om::BucketAddress::default())).await?;
         self.client.file_writer(ctx, bucket, request).await.map_err(of_new)
     }
 
-    /// Begins to write a file that will be there with all its bytes or not at all.
+    /// Starts to write a file atomically. Nothing is visible until the data is passed to [`FileSystem::finish`].
     ///
     /// # Errors
-    /// `DirectoryNotFound` where `only_last` and it has no directory.
+    /// `DirectoryNotFound` if `only_last` is set and the parent does not exist.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use ozone_client::{CallContext, fs::{Creation, FileSystem}};
+    /// # async fn example(fs: &FileSystem, ctx: &CallContext) -> Result<(), ozone_common::Error> {
+    /// let path = fs.find("/analytics/events/manifest.json")?;
+    /// let creation = Creation { overwrite: true, mode: 0o644, block_size: 0, only_last: false };
+    /// let mut writer = fs.begin(ctx, &path, creation).await?;
+    /// writer.write("{}".into()).await?;
+    /// fs.finish(ctx, &path, creation, writer.finish().await?).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn begin(&self, ctx: &CallContext, place: &Place, creation: Creation) -> Result<KeyWriter, Error> {
         let (address, path) = new_file(place)?;
         if creation.only_last
             && let Some(end) = path.iter().rposition(|byte| *byte == b'/')
             && self.look(ctx, &Place::In(address.clone(), path.slice(..end))).await?.is_none()
         {
-            return Err(Error::new(ErrorCode::DirectoryNotFound, "its directory does not exist"));
+            return Err(Error::new(
+                ErrorCode::DirectoryNotFound,
+                "cannot create the file: its parent directory does not exist",
+            ));
         }
         self.client.writer(ctx, &self.bucket(ctx, &address).await?, None)
     }
 
-    /// Ends that.
+    /// Commits the data of a writer from [`FileSystem::begin`], which makes the file visible.
     ///
     /// # Errors
-    /// As [`FileSystem::open_new`].
+    /// The same as [`FileSystem::open_new`].
     pub async fn finish(
         &self,
         ctx: &CallContext,
@@ -129,26 +161,29 @@ impl FileSystem {
         self.client.commit_key(ctx, commit).await.map(drop).map_err(of_new)
     }
 
-    /// Takes a file to append to it.
+    /// Opens an existing file and returns a writer that appends to it.
     ///
     /// # Errors
-    /// `KeyNotFound`; `NotAFile`: a directory; `LeaseHeld`: somebody else writes to it.
+    /// - `KeyNotFound` if the file does not exist.
+    /// - `NotAFile` if the path is a directory.
+    /// - `LeaseHeld` if another writer has the file open.
     pub async fn append(&self, ctx: &CallContext, place: &Place) -> Result<FileWriter, Error> {
-        let (address, path) = file(place).ok_or_else(|| Error::new(ErrorCode::NotAFile, "it is a directory"))?;
+        let (address, path) = file(place)
+            .ok_or_else(|| Error::new(ErrorCode::NotAFile, "cannot append to the path: it is a directory"))?;
         let bucket = self.bucket(ctx, &address).await?;
         let request = om::OpenFile { path, mode: OpenMode::Append.into(), ..om::OpenFile::default() };
         self.client.file_writer(ctx, bucket, request).await
     }
 
-    /// Cuts a file behind its first `length` bytes, which are written anew: readers see the old file or the new one.
+    /// Truncates a file to `length` bytes by rewriting them. Readers see either the old file or the new one.
     ///
     /// # Errors
-    /// As [`FileSystem::append`]; `InvalidArgument`: it is shorter.
+    /// `InvalidArgument` if the file is shorter than `length`, or any error of [`FileSystem::append`].
     pub async fn truncate(&self, ctx: &CallContext, place: &Place, length: u64) -> Result<(), Error> {
         let mut writer = self.append(ctx, place).await?;
         let before = writer.length();
         if length > before {
-            // Not left to the drop: whoever hears the refusal may take the file at once.
+            // Close the file now instead of on drop, because the caller may reopen it as soon as it sees the error.
             writer.close().await?;
             let text =
                 format!("Cannot truncate to a larger file size. Current size: {before}, truncate size: {length}");
@@ -156,28 +191,34 @@ impl FileSystem {
         }
         if length < before {
             writer.begin_anew();
-            // The path may lead to another file by now.
+            // The path may refer to another file by now, so identify the file by its lease.
             let lease = writer.lease();
             self.copy(ctx, place, |status| status.lease == lease, length, &mut writer).await?;
         }
         writer.close().await
     }
 
-    /// Puts the bytes of `sources` behind those of `target`, and deletes them. The target gets all the bytes in one step.
+    /// Appends the data of `sources` to `target`, and then deletes the sources. The append is atomic.
     ///
     /// # Errors
-    /// `InvalidArgument`: no sources, one twice, one in a snapshot, or the target among them; `LeaseHeld`: somebody writes to one; as [`FileSystem::append`]. `KeyChanged`: somebody wrote to one
-    /// meanwhile. The target has all then, and that source and those after it stay. `PreconditionFailed`: it repeats the target's latest concat.
-    /// An error from the target's close on is not to be retried, and says what state the files are in.
+    /// - `InvalidArgument` if there are no sources, or a source is repeated, is the target or is in a snapshot.
+    /// - `LeaseHeld` if a source is open for writing.
+    /// - `KeyChanged` if a source was modified concurrently. If this is detected after the append, the target has all
+    ///   the data, and that source and the following ones are not deleted.
+    /// - `PreconditionFailed` if the call repeats the target's latest concat.
+    /// - Any error of [`FileSystem::append`].
+    ///
+    /// Do not retry an error that occurs while or after the target is closed. Its message describes the state of the
+    /// files.
     pub async fn concat(&self, ctx: &CallContext, target: &Place, sources: &[Place]) -> Result<(), Error> {
         if sources.is_empty() {
             return Err(Error::invalid("concat: no source files"));
         }
         if !are_distinct(target, sources) {
-            return Err(Error::invalid("concat: a file can be a source once, and not the target's own"));
+            return Err(Error::invalid("concat: the sources must differ from each other and from the target"));
         }
         if sources.iter().any(is_in_snapshot) {
-            return Err(Error::invalid("concat: a source is in a snapshot, where it cannot be deleted"));
+            return Err(Error::invalid("concat: a source is in a snapshot and cannot be deleted"));
         }
         let mut found = Vec::with_capacity(sources.len());
         for source in sources {
@@ -186,11 +227,11 @@ impl FileSystem {
                 return Err(Error::new(ErrorCode::NotAFile, "concat: a source is a directory"));
             }
             if status.lease != 0 {
-                return Err(Error::new(ErrorCode::LeaseHeld, "concat: a source is being written to"));
+                return Err(Error::new(ErrorCode::LeaseHeld, "concat: a source is open for writing"));
             }
             found.push(status);
         }
-        let name = concat_name(&self.entry(&sources[0], "bytes")?.0, found[0].generation);
+        let name = concat_name(&self.entry(&sources[0], "file data")?.0, found[0].generation);
         let mut writer = self.append(ctx, target).await?;
         for (source, status) in sources.iter().zip(&found) {
             let is_same = |now: &FileStatus| now.content == status.content;
@@ -199,27 +240,30 @@ impl FileSystem {
         writer.close_concat(name).await.map_err(|error| match error.code {
             ErrorCode::PreconditionFailed => unfinished(
                 error,
-                "the target has the first source from an earlier concat; nothing was added or deleted",
+                "an earlier concat already appended the first source to the target; nothing was added or deleted",
             ),
-            _ => unfinished(error, "the target has all the bytes or none, as its length tells; all sources stay"),
+            _ => unfinished(
+                error,
+                "no source was deleted; check the target's length to see whether the data was appended",
+            ),
         })?;
         for (source, before) in sources.iter().zip(found) {
-            let (bucket, path) = self.entry(source, "bytes")?;
+            let (bucket, path) = self.entry(source, "file data")?;
             let (bucket, if_closed_at) = (Some(bucket), before.generation);
             let request =
                 om::DeletePath { bucket, path: path.clone(), recursive: false, to_trash: false, if_closed_at };
             self.client.delete_path(&ctx.renewed(STEP), request).await.map_err(|error| {
                 let path = String::from_utf8_lossy(&path);
-                unfinished(error, &format!("the target has all the bytes; sources from `{path}` on may be left"))
+                unfinished(error, &format!("the data was appended, but `{path}` and later sources may still exist"))
             })?;
         }
         Ok(())
     }
 
-    /// Writes the first `length` bytes of the file that is meant.
+    /// Copies the first `length` bytes of the file `from` to a writer. `is_expected` identifies the intended file.
     ///
     /// # Errors
-    /// `KeyChanged` where the path leads to another one, or it has fewer.
+    /// `KeyChanged` if the path now refers to another file, or the file is too short.
     async fn copy(
         &self,
         ctx: &CallContext,
@@ -230,7 +274,7 @@ impl FileSystem {
     ) -> Result<(), Error> {
         let (status, mut reader) = self.open(ctx, from, 0, Some(length)).await?;
         if !is_meant(&status) || status.length < length {
-            return Err(Error::new(ErrorCode::KeyChanged, "the file was replaced meanwhile"));
+            return Err(Error::new(ErrorCode::KeyChanged, "cannot copy the file: it was replaced concurrently"));
         }
         while let Some(reader) = &mut reader
             && let Some(bytes) = reader.next().await?
@@ -241,7 +285,7 @@ impl FileSystem {
     }
 }
 
-/// A directory where a file is to be made is something that is there already.
+/// Maps the error of a create. If the path is a directory, the caller gets `KeyAlreadyExists`.
 fn of_new(error: Error) -> Error {
     if error.code == ErrorCode::NotAFile { Error::new(ErrorCode::KeyAlreadyExists, error.message) } else { error }
 }
@@ -250,13 +294,15 @@ fn is_in_snapshot(place: &Place) -> bool {
     matches!(place, Place::In(_, path) if split_snapshot(path).is_some())
 }
 
-/// Names a concat by its first source, since not every client names its calls; never 0. That source is deleted first, so a repeat has the same name or does not find it.
+/// Derives a nonzero id for a concat from its first source, because not every client sends call ids. That source is
+/// deleted first, so a retry either has the same id or does not find the source.
 fn concat_name(bucket: &om::BucketAddress, generation: u64) -> u64 {
     let digest = md5(format!("{}/{}/{generation}", bucket.volume, bucket.bucket).as_bytes());
     digest.first_chunk().map_or(0, |first| u64::from_be_bytes(*first)).max(1)
 }
 
-/// The error of a concat that may have changed its target. It keeps no code that has a client try again, or believe that the target is missing.
+/// Wraps the error of a concat that may have changed its target. It replaces any code that would make a client retry or
+/// assume that the target is missing.
 fn unfinished(error: Error, state: &str) -> Error {
     use ErrorCode as E;
     let code = match error.code {
@@ -266,7 +312,7 @@ fn unfinished(error: Error, state: &str) -> Error {
     Error { code, retry: RetryClass::Never, ..error.context(format_args!("concat: {state}")) }
 }
 
-/// In linear time: one request can name a million sources.
+/// Returns whether all paths differ. This runs in linear time, because one request can list a million sources.
 fn are_distinct(target: &Place, sources: &[Place]) -> bool {
     let mut seen = HashSet::from([target]);
     sources.iter().all(|source| seen.insert(source))

@@ -1,12 +1,17 @@
-//! Bytes that are read again and again, kept at the reader: footers, hot columns, small tables, jars. Datanodes read large blocks past the page
-//! cache, so nobody else keeps them (docs/internals/decisions/0010-read-cache.md).
+//! A client-side cache for data that is read repeatedly, such as footers, hot columns, small tables and jars.
+//!
+//! Datanodes bypass the page cache when they read large blocks, so no other layer caches this data
+//! (docs/internals/decisions/0010-read-cache.md).
 //!
 //! Invariants:
-//! - Nothing goes stale: a committed block never changes. Who may read it, and whether it is still a key's, is the OM's to say before.
-//! - What is given is verified as if it came from a datanode: window by window, and by the block's committed checksum where that is read whole.
-//! - A piece is kept when it is fetched a second time, and only if it would still be here had it been kept the first time. So a scan, and a loop
-//!   over more than fits, copy nothing and push nothing out. The least recently used goes first.
-//! - No extent lies within another, so of those that begin at or before a byte the last one reaches furthest.
+//! - Entries never become stale, because a committed block is immutable. Before each read, the OM decides whether the
+//!   caller may read the block and whether the block still belongs to the key.
+//! - Cached data is verified like data from a datanode: per checksum window, and against the block's committed checksum
+//!   if the whole block is read.
+//! - A chunk is admitted on its second fetch, and only if it would still be cached had it been admitted on the first. A
+//!   scan, or a loop over more data than fits, therefore copies and evicts nothing. Eviction is in LRU order.
+//! - No extent is contained in another. Of the extents that start at or before an offset, the last one therefore
+//!   extends furthest.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -22,17 +27,17 @@ use ozone_common::limits::BYTES_PER_CHECKSUM as WINDOW;
 use ozone_proto::common::v1::Block;
 use parking_lot::Mutex;
 
-use super::fetch::Piece;
+use super::fetch::{Piece, block_name};
 
-/// Bytes that an extent is charged beside its own.
+/// Number of bytes charged for each extent in addition to its data.
 const OVERHEAD: u64 = 512;
-/// LIMIT: fetches that are remembered, at 16 bytes each.
+/// LIMIT: number of recent misses that the cache tracks, at 16 bytes each.
 const MISSES_MAX: usize = 1 << 16;
 
-/// A byte of a block.
+/// An offset within a block.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Position {
-    /// Its id and CRC32C.
+    /// The block's id and CRC32C.
     block: (u64, u32),
     offset: u64,
 }
@@ -43,7 +48,7 @@ impl Position {
     }
 }
 
-/// A piece that is kept.
+/// A cached range of a block.
 #[derive(Clone)]
 struct Extent {
     bytes: Bytes,
@@ -51,28 +56,28 @@ struct Extent {
     windows: Arc<[u32]>,
 }
 
-/// A piece that was fetched.
+/// The record of a cache miss, which decides whether the next fetch of the same position is admitted.
 #[derive(Clone, Copy, Default)]
 struct Miss {
-    /// Of its position.
+    /// Hash of the position.
     hash: u64,
-    /// `State::missed` before it.
+    /// The value of `State::missed_total` before this miss.
     at: u64,
 }
 
 struct State {
     extents: BTreeMap<Position, Extent>,
-    /// The keys of `extents` in order of use. It has no bound of its own, because the capacity is in bytes.
+    /// The keys of `extents` in LRU order. It is unbounded, because the capacity is counted in bytes.
     by_use: LruCache<Position, ()>,
-    /// Charge of all extents,
+    /// Total charge of all cached extents, in bytes.
     held: u64,
-    /// and of all pieces that were ever fetched.
+    /// Total charge of all misses so far, in bytes.
     missed: u64,
-    /// By hash; a later one takes an earlier one's place.
+    /// Recent misses, indexed by hash. A new miss overwrites an older one in the same slot.
     misses: Vec<Miss>,
 }
 
-/// See the module.
+/// An LRU cache of block ranges. The module documentation describes its admission policy.
 pub(crate) struct Cache {
     capacity: u64,
     state: Mutex<State>,
@@ -102,13 +107,17 @@ impl Cache {
         }
     }
 
-    /// The first bytes of a range, which is not empty. All of it or at least a window: crumbs that others left would only slow a long read down.
+    /// Returns a cached prefix of `range`, which must not be empty. The prefix is the whole range or at least one
+    /// checksum window, because tiny extents would only slow down a long read.
     pub fn get(&self, block: &Block, range: Range<u64>) -> Option<Piece> {
         let least = (range.end - range.start).min(WINDOW as u64);
         let (start, extent) = self.state.lock().touch(Position::new(block, range.start), least)?;
         let end = (range.end - start).min(extent.bytes.len() as u64);
         let Some(piece) = extent.verified((range.start - start) as usize..end as usize) else {
-            tracing::error!(block = block.id, "bytes changed in this machine's memory; they are fetched anew");
+            tracing::error!(
+                block = %block_name(block),
+                "cached data is corrupt; fetching it again. Check this machine's memory"
+            );
             self.forget(block);
             return None;
         };
@@ -116,7 +125,7 @@ impl Cache {
         Some(piece)
     }
 
-    /// Tells of a piece that was fetched from `offset` of a block.
+    /// Records a fetch of `chunk` from `offset` of a block, and caches the chunk if the admission policy allows.
     pub fn offer(&self, block: &Block, offset: u64, piece: &Piece) {
         let position = Position::new(block, offset);
         self.missed_bytes.increment(piece.bytes.len() as u64);
@@ -124,7 +133,7 @@ impl Cache {
             return;
         }
         let windows = if piece.windows.is_empty() { windows(&piece.bytes).into() } else { piece.windows[..].into() };
-        // A copy of payload: the piece lies in a connection's buffer, or in memory that is lent to a datanode.
+        // A copy of payload: the chunk points into a connection's buffer or into memory that is shared with a datanode.
         let bytes = Bytes::copy_from_slice(&piece.bytes);
         let mut state = self.state.lock();
         state.insert(position, bytes, windows);
@@ -136,7 +145,7 @@ impl Cache {
         self.held_bytes.set(state.held as f64);
     }
 
-    /// Drops all of a block, of which something is wrong.
+    /// Removes all extents of a block, after a checksum mismatch.
     pub fn forget(&self, block: &Block) {
         let mut state = self.state.lock();
         state.remove_within(Position::new(block, 0), block.length);
@@ -145,12 +154,12 @@ impl Cache {
 }
 
 impl Extent {
-    /// A part of it; `None` where that is not what its checksums say.
+    /// Returns a part of the extent, or `None` if the data does not match its checksums.
     fn verified(&self, part: Range<usize>) -> Option<Piece> {
         let (first, last) = (part.start / WINDOW, part.end.div_ceil(WINDOW));
         let (around, stored) = (first * WINDOW..self.bytes.len().min(last * WINDOW), &self.windows[first..last]);
         let bytes = self.bytes.slice(part.clone());
-        // ORDER: new checksums first, so that the old ones vouch for them.
+        // ORDER: compute the new checksums before verifying the stored ones, so that the verification covers both.
         let windows = if part == around { stored.to_vec() } else { windows(&bytes) };
         let crc32c = Some(combine_windows(&windows, bytes.len() as u64));
         first_mismatch(&self.bytes[around], stored).is_none().then_some(Piece { bytes, crc32c, windows })
@@ -158,7 +167,8 @@ impl Extent {
 }
 
 impl State {
-    /// The extent that has `length` bytes from a position on, and where it begins. It is the latest used from now on.
+    /// Returns the start offset and the extent that contain `length` bytes at `from`, and marks the extent as most
+    /// recently used.
     fn touch(&mut self, from: Position, length: u64) -> Option<(u64, Extent)> {
         let (start, extent) = self.extents.range(Position { offset: 0, ..from }..=from).next_back()?;
         if start.offset + (extent.bytes.len() as u64) < from.offset + length {
@@ -168,7 +178,8 @@ impl State {
         Some((start.offset, extent.clone()))
     }
 
-    /// Notes a fetch. Says how much was fetched since the last one from that position, which is the room it would have taken to be spared this one.
+    /// Records a miss. Returns the reuse distance: the bytes fetched since the previous miss at this position, which is
+    /// the capacity that a hit would have required.
     fn miss(&mut self, position: Position, charge: u64) -> Option<u64> {
         let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(position);
         let last = std::mem::replace(&mut self.misses[hash as usize % MISSES_MAX], Miss { hash, at: self.missed });
@@ -225,7 +236,7 @@ mod tests {
         BYTES.slice((id + range.start) as usize..(id + range.end) as usize)
     }
 
-    /// Reads as a reader does, checks what the cache gives, and says whether that was all.
+    /// Reads a range like a `KeyReader`, checks the cached data, and returns whether the whole range was cached.
     fn read(cache: &Cache, id: u64, mut range: Range<u64>) -> bool {
         while !range.is_empty() {
             let Some(piece) = cache.get(&block(id), range.clone()) else {
@@ -244,7 +255,7 @@ mod tests {
         Cache::new(ByteSize(count * (LENGTH + OVERHEAD)))
     }
 
-    /// How many of these blocks, read whole, were there.
+    /// Reads each block whole and returns the number of cache hits.
     fn hits(cache: &Cache, ids: impl IntoIterator<Item = u64>) -> usize {
         ids.into_iter().filter(|id| read(cache, *id, 0..LENGTH)).count()
     }
@@ -281,18 +292,18 @@ mod tests {
             rotten[20_000] ^= 1;
             cache.state.lock().extents.first_entry().unwrap().get_mut().bytes = rotten.into();
             assert!(!read(&cache, 1, range));
-            assert!(hits(&cache, [1, 1, 1]) > 0, "sound ones take their place");
+            assert!(hits(&cache, [1, 1, 1]) > 0, "valid data replaces the corrupt extent");
         }
     }
 
-    /// At, before and behind the edges of windows.
+    /// Generates offsets at, just before and just after the boundaries of checksum windows.
     fn offset() -> impl Strategy<Value = u64> {
         (0..=6_u64, -1..=1_i64).prop_map(|(n, off)| (n * WINDOW as u64).saturating_add_signed(off).min(LENGTH))
     }
 
     proptest! {
         #[test]
-        fn any_reads_get_their_own_bytes_within_the_bound(
+        fn random_reads_return_correct_data_within_capacity(
             capacity in 0..4 * LENGTH,
             reads in prop::collection::vec((0..3_u64, offset(), offset()), 0..200),
         ) {
@@ -304,7 +315,7 @@ mod tests {
                 prop_assert_eq!(state.held, state.extents.values().map(|extent| charge(&extent.bytes)).sum::<u64>());
                 prop_assert_eq!(state.by_use.len(), state.extents.len());
                 let ends = state.extents.iter().map(|(at, extent)| (at.block, at.offset + extent.bytes.len() as u64));
-                prop_assert!(ends.is_sorted_by(|a, b| a < b), "none lies within another");
+                prop_assert!(ends.is_sorted_by(|a, b| a < b), "no extent is contained in another");
             }
         }
     }

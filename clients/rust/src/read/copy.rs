@@ -1,4 +1,4 @@
-//! Reads a range of a replicated block that belongs to no key yet, for a writer that moves the block.
+//! Reads a replicated block that is not committed yet, for a writer that rewrites the block elsewhere.
 
 use std::future::poll_fn;
 use std::ops::Range;

@@ -1,7 +1,8 @@
-//! One stretch of one block, from whichever replica gives it.
+//! Fetches one range of one block, with hedged requests and failover between replicas.
 //!
-//! One replica is asked; a second one where the first has given nothing for longer than it usually takes, a third where both
-//! have given nothing for `hedge_max`. Whoever gives the next verified piece goes on alone.
+//! The fetch starts with one replica. If that replica takes longer than usual to respond, the fetch also requests the
+//! range from a second one, and from a third if both stay silent for `hedge_max`. The first replica to deliver a
+//! verified chunk continues, and the other requests are cancelled.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -25,25 +26,30 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use crate::client::Client;
 use crate::locate::targets;
 
-/// Reads of up to this go between small calls.
+/// Reads of up to this many bytes use the connection for small requests.
 const SMALL_LANE_MAX: u64 = 64 << 10;
-/// LIMIT: replicas asked at a time.
+/// LIMIT: maximum number of replicas that one fetch reads from concurrently.
 const ASKED_MAX: usize = 3;
 const WINDOW: u64 = BYTES_PER_CHECKSUM as u64;
 
-/// A block and where it is.
+/// Formats a block's id for errors and logs.
+pub(super) fn block_name(block: &Block) -> String {
+    block_id(block.id).map_or_else(|_| format!("{:#x}", block.id), |id| id.to_string())
+}
+
+/// A block and the datanodes from which it can be read.
 pub(crate) struct Source {
     pub block: Block,
-    /// Where in the key it starts.
+    /// Offset of the block within its key.
     pub offset: u64,
-    /// Copies of it, or its shards in order.
+    /// The datanodes that store the block's replicas, or its shards in shard order.
     pub replicas: Vec<Target>,
-    /// So many of the last have parity only, and compute it.
+    /// Number of entries at the end of `replicas` that store only parity and reconstruct the block on request.
     pub decoders: usize,
     pub token: Token,
-    /// Where it is erasure-coded.
+    /// The erasure coding scheme, or `None` if the block is replicated.
     pub scheme: Option<Scheme>,
-    /// Shards that are known not to be there.
+    /// Indexes of the shards that are known to be missing.
     pub without: Vec<usize>,
 }
 
@@ -62,29 +68,30 @@ impl Source {
         })
     }
 
-    /// How many of the replicas have it.
+    /// Returns the number of datanodes that store the block itself, rather than parity.
     fn holders(&self) -> usize {
         self.replicas.len().saturating_sub(self.decoders)
     }
 
-    /// Who it is whose answers tell how fast it is: to compute a block takes longer than to give one.
+    /// Returns the datanode for which to record the latency of a read from `replica`. Returns `None` for a decoder,
+    /// because reconstructing a block takes longer than reading it.
     fn timed(&self, replica: usize) -> Option<DatanodeId> {
         self.replicas.get(replica).filter(|_| replica < self.holders()).map(|target| target.datanode)
     }
 
-    /// Where in the key it ends.
+    /// Returns the offset within the key at which the block ends.
     pub(super) fn end(&self) -> u64 {
         self.offset.saturating_add(self.block.length)
     }
 }
 
-/// Verified bytes and their CRC32C where they are whole windows.
+/// Verified bytes of a block, with their checksums if available.
 #[derive(Clone)]
 pub(crate) struct Piece {
     pub bytes: Bytes,
-    /// CRC32C of `bytes`; `None` where a window was cut.
+    /// CRC32C of `bytes`, or `None` if the chunk contains a partial checksum window.
     pub crc32c: Option<u32>,
-    /// CRC32C of each of their windows; empty where these are not at hand.
+    /// CRC32C of each checksum window of `bytes`, or empty if they are not available.
     pub windows: Vec<u32>,
 }
 
@@ -103,35 +110,37 @@ enum Failure {
     Local(Error),
 }
 
+/// A read request in flight to one replica.
 struct Reader {
     replica: usize,
     since: Instant,
-    /// Where its next piece must begin, once it has given one.
+    /// The offset at which the replica's next chunk must start, or `None` before its first chunk.
     expect: Option<u64>,
     state: State,
 }
 
-/// See the module.
+/// A read of one range of one block or shard, from whichever replica delivers it first.
 pub(super) struct Fetch {
     client: Client,
     request_id: Arc<str>,
     source: Arc<Source>,
-    /// The shard that `source` is, from 1; 0 = a whole block.
+    /// The 1-based number of the shard that `source` describes, or 0 for a whole block.
     shard: u32,
-    /// Next byte of the block to give,
+    /// Offset in the block of the next byte to return.
     at: u64,
-    /// up to here.
+    /// Offset in the block at which the range ends.
     end: u64,
     untried: VecDeque<usize>,
     readers: Vec<Reader>,
     hedge: Option<Pin<Box<Sleep>>>,
+    /// The pending hedge waits for `hedge_max`, so it needs no hedge credit.
     hedge_free: bool,
     step: Pin<Box<Sleep>>,
     last_error: Option<Error>,
 }
 
 impl Fetch {
-    /// Bytes `at..end` of a block.
+    /// Creates a fetch for the bytes `start..end` of a block.
     pub(super) fn new(client: &Client, request_id: &Arc<str>, source: &Arc<Source>, at: u64, end: u64) -> Self {
         let (holders, decoders) = source.replicas.split_at(source.holders());
         let latencies = &client.inner.latencies;
@@ -153,7 +162,8 @@ impl Fetch {
         }
     }
 
-    /// Bytes `at..end` of a shard, from 1, of an erasure-coded block. `source` describes it as if it were a block; its checksum is not known.
+    /// Creates a fetch for the bytes `start..end` of a shard, numbered from 1. `source` describes the shard as if it
+    /// were a block, but without a checksum.
     pub(super) fn of_shard(
         client: &Client,
         request_id: &Arc<str>,
@@ -169,7 +179,7 @@ impl Fetch {
         &self.source
     }
 
-    /// Lets it begin while another one is being read.
+    /// Sends the first request, so that this fetch makes progress while an earlier one is being consumed.
     pub(super) fn poll_start(&mut self, cx: &mut Context<'_>) {
         if self.readers.is_empty() {
             self.ask_next();
@@ -179,17 +189,18 @@ impl Fetch {
         }
     }
 
-    /// The next piece; `None` once all is given.
+    /// Returns the next verified chunk, or `None` at the end of the range.
     ///
     /// # Errors
-    /// The last replica's, once all have failed; asking again is of no use then.
+    /// The last replica's error, once all replicas have failed. The fetch must not be polled again after that.
     pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Piece>, Error>> {
         if self.at >= self.end {
             return Poll::Ready(Ok(None));
         }
         loop {
             if self.readers.is_empty() && !self.ask_next() {
-                let none = || Error::new(ErrorCode::ReplicasUnknown, "no datanode is known to have it");
+                let none =
+                    || Error::new(ErrorCode::ReplicasUnknown, "cannot read the block: no replica location is known");
                 return Poll::Ready(Err(self.last_error.take().unwrap_or_else(none)));
             }
             if let Some(piece) = self.poll_readers(cx) {
@@ -226,10 +237,10 @@ impl Fetch {
         None
     }
 
-    /// Checks what a replica gave and, where it is good, lets it go on alone.
+    /// Verifies a replica's response. If it is valid, cancels the reads from other replicas and returns the chunk.
     fn accept(&mut self, index: usize, response: Response, payload: Bytes) -> Result<Piece, Error> {
         let Some(response::Op::ReadData(data)) = response.op else {
-            return Err(Error::internal("the answer to ReadBlock is another's"));
+            return Err(Error::internal("the response to ReadBlock has an unexpected type"));
         };
         let reader = &mut self.readers[index];
         let expected = reader.expect.unwrap_or(self.at / WINDOW * WINDOW);
@@ -237,21 +248,23 @@ impl Fetch {
         let end = data.offset.saturating_add(length);
         if data.offset != expected || end <= self.at || end > self.source.block.length {
             return Err(Error::internal(format!(
-                "it gave bytes {}..{end} where those from {expected} on were due",
+                "the read returned bytes {}..{end}, but offset {expected} was expected",
                 data.offset
             )));
         }
-        let corrupt = |at: u64, why: &str| Error::new(ErrorCode::Corrupt, format!("bytes from {at} on are not {why}"));
+        let corrupt = |at: u64, why: &str| {
+            Error::new(ErrorCode::Corrupt, format!("corrupt data at block offset {at}: it does not match {why}"))
+        };
         if let Some(window) = first_mismatch(&payload, &data.crcs) {
             let at = data.offset + window as u64 * WINDOW;
             self.report_corrupt(index, at);
-            return Err(corrupt(at, "what their checksum says"));
+            return Err(corrupt(at, "its checksum"));
         }
         let crc32c = combine_windows(&data.crcs, length);
         if self.shard == 0 && length == self.source.block.length && crc32c != self.source.block.crc32c {
-            // Its checksums are in order, but they are not those of the block that was committed.
+            // The data matches its window checksums, but is not the block that was committed.
             self.report_corrupt(index, 0);
-            return Err(corrupt(0, "those that were committed"));
+            return Err(corrupt(0, "the block's committed checksum"));
         }
         let reader = &mut self.readers[index];
         reader.expect = Some(end);
@@ -274,7 +287,7 @@ impl Fetch {
         Ok(Piece { windows, bytes: payload.slice(from as usize..to as usize), crc32c: whole.then_some(crc32c) })
     }
 
-    /// The others were slower: that is remembered, and they can be asked again.
+    /// Keeps only the read at `index`. Records the latency of the slower replicas, which can be tried again later.
     fn keep_only(&mut self, index: usize, now: Instant) {
         let winner = self.readers.swap_remove(index);
         for loser in std::mem::replace(&mut self.readers, vec![winner]) {
@@ -287,12 +300,13 @@ impl Fetch {
 
     fn drop_reader(&mut self, index: usize, failure: Failure) {
         let reader = self.readers.swap_remove(index);
-        let block = self.source.block.id;
+        let block = &self.source.block;
         let Some(target) = self.source.replicas.get(reader.replica) else { return };
         self.client.inner.latencies.failed(target.datanode);
         let (Failure::Transport(error) | Failure::Local(error)) = &failure;
         tracing::debug!(
-            datanode = %target.datanode, block, request_id = &*self.request_id, error = %error, "a replica failed a read"
+            datanode = %target.datanode, block = %block_name(block), request_id = &*self.request_id, error = %error,
+            "failed to read from a replica"
         );
         self.last_error = Some(match failure {
             Failure::Transport(error) => error,
@@ -304,14 +318,17 @@ impl Fetch {
         while let Some(reader) = self.readers.last_mut() {
             let failure = match &mut reader.state {
                 State::Streaming(_, stream) => Failure::Transport(stream.give_up()),
-                _ => Failure::Local(Error::new(ErrorCode::DeadlineExceeded, "no answer in time")),
+                _ => Failure::Local(Error::new(
+                    ErrorCode::DeadlineExceeded,
+                    "timed out before the read request was sent",
+                )),
             };
             self.drop_reader(self.readers.len() - 1, failure);
         }
         self.step.as_mut().reset(Instant::now() + self.client.inner.tuning.step_timeout.duration());
     }
 
-    /// Ready where another replica was asked.
+    /// Waits for the hedge timer. Returns `Ready` after it has sent a hedged request to another replica.
     fn poll_hedge(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.readers.len() >= ASKED_MAX || self.untried.is_empty() {
             return Poll::Pending;
@@ -331,7 +348,8 @@ impl Fetch {
             return Poll::Pending;
         }
         if !self.hedge_free && !latencies.take_hedge() {
-            // Too many hedges: everything seems to be slow. One that waited for the longest time is made anyway.
+            // The hedge credit is used up, so the whole cluster seems slow. Hedge only after `hedge_max`, which needs
+            // no credit.
             self.hedge_free = true;
             hedge.as_mut().reset(Instant::now() + latencies.hedge_max());
             return hedge.poll_unpin(cx);
@@ -342,7 +360,7 @@ impl Fetch {
         Poll::Ready(())
     }
 
-    /// Asks the best replica not tried yet; false where there is none.
+    /// Sends the request to the best untried replica. Returns `false` if there is none.
     fn ask_next(&mut self) -> bool {
         let Some(replica) = self.untried.pop_front() else { return false };
         let Some(target) = self.source.replicas.get(replica).cloned() else { return false };
@@ -361,12 +379,12 @@ impl Fetch {
         };
         let request =
             Request { request_id: self.request_id.as_ref().to_owned(), op: Some(request::Op::ReadBlock(read)) };
-        // Pieces cover what is asked for in whole windows.
+        // The response is aligned to checksum windows, so it can exceed the range at both ends.
         let answer_bytes = (length + 2 * WINDOW) as usize;
         let now = Instant::now();
         let deadline = now + self.client.inner.tuning.step_timeout.duration();
         if self.readers.is_empty() {
-            // Whoever reads slowly may have made this long ago.
+            // Restart the timer, because a slow caller may have created this fetch long ago.
             self.step.as_mut().reset(deadline);
         }
         let data = self.client.inner.data.clone();
@@ -379,14 +397,14 @@ impl Fetch {
         true
     }
 
-    /// Tells a datanode that what it gave is bad; it checks for itself.
+    /// Reports a checksum mismatch to the datanode, which then verifies the replica itself.
     fn report_corrupt(&self, index: usize, at: u64) {
         if let Some(Reader { state: State::Streaming(connection, _), .. }) = self.readers.get(index) {
             let report =
                 ReportCorrupt { block: self.source.block.id, offset: at, token: Some(self.source.token.clone()) };
             tracing::warn!(
-                datanode = %connection.target().datanode, block = self.source.block.id, offset = at,
-                "a replica is corrupt; reported to its datanode"
+                datanode = %connection.target().datanode, block = %block_name(&self.source.block), offset = at,
+                "read corrupt data from a replica; reporting it to the datanode"
             );
             metrics::counter!("ozone_client_corrupt_replicas_total").increment(1);
             connection.notify(&Request {
@@ -416,7 +434,7 @@ impl Reader {
             State::Streaming(_, stream) => match stream.poll_next(cx) {
                 Poll::Ready(Ok(Some(answer))) => Poll::Ready(Ok(answer)),
                 Poll::Ready(Ok(None)) => {
-                    Poll::Ready(Err(Failure::Local(Error::internal("it ended before all was given"))))
+                    Poll::Ready(Err(Failure::Local(Error::internal("the response ended before the end of the range"))))
                 }
                 Poll::Ready(Err(error)) => Poll::Ready(Err(Failure::Transport(error))),
                 Poll::Pending => Poll::Pending,
@@ -425,7 +443,7 @@ impl Reader {
                 State::Failed(error) => Poll::Ready(Err(Failure::Transport(error))),
                 _ => Poll::Pending,
             },
-            State::Done => Poll::Ready(Err(Failure::Local(Error::internal("the read is over")))),
+            State::Done => Poll::Ready(Err(Failure::Local(Error::internal("the read was polled after it had failed")))),
         }
     }
 }

@@ -1,7 +1,7 @@
-//! A range of a key.
+//! Streams a range of a key.
 //!
-//! Memory of one reader: `prefetch` reads of `read_size` (2 × 4 MiB by default), whatever the length of the key; of an erasure-coded one, as many stripes.
-//! [`KeyReader::set_window`] lowers that.
+//! A reader buffers at most `prefetch` reads of `read_size` (2 × 4 MiB by default), regardless of the key's length. For
+//! an erasure-coded key it buffers `prefetch` stripes. [`KeyReader::set_window`] lowers that limit.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -18,26 +18,27 @@ use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_proto::om::v1::{BucketAddress, KeyFound, KeyInfo, LookupKey};
 use tokio::time::timeout_at;
 
-use super::fetch::{Fetch, Piece, Source};
+use super::fetch::{Fetch, Piece, Source, block_name};
 use super::lease::{ReadLease, overlaps};
 use super::stripe::StripeFetch;
 use crate::client::Client;
 use crate::context::CallContext;
 use crate::flow::NARROW;
 
-/// A token that ends within this is not used to begin a read.
+/// A token that expires within this time is not used to start a read.
 const TOKEN_MARGIN_MS: u64 = 3_000;
-/// Time for a caller of [`is_fresh`] to begin its read.
+/// Time allowed for a caller of [`is_fresh`] to start its read.
 const BEGIN_WITHIN_MS: u64 = 2_000;
-/// Look-ups without a byte gained, after which the last error is the answer.
+/// Maximum number of lookups without progress, after which the reader returns the last error.
 const REFRESHES_MAX: u32 = 3;
 const REFRESH_PAUSE: Duration = Duration::from_millis(200);
-/// A reader of up to this many bytes has them after one request, so it needs no lease.
+/// A read of up to this many bytes completes in one request, so it needs no read lease.
 const UNLEASED_MAX: u64 = 64 << 10;
-/// Bytes that a reader with a window returns at a time. A stalled connection keeps a copy of one such slice.
+/// Maximum number of bytes that a reader with a window returns at a time. A stalled connection keeps a copy of one such
+/// slice.
 const SLICE_MAX: usize = 256 << 10;
 
-/// The CRC32C of a block that is read from its first byte on.
+/// The running CRC32C of a block that is being read from its first byte.
 #[derive(Clone, Copy)]
 struct Running {
     block: u64,
@@ -45,30 +46,30 @@ struct Running {
     crc32c: u32,
 }
 
-/// A verified piece that is being returned in slices.
+/// A verified chunk that is being returned in slices.
 #[derive(Default)]
 struct Current {
     bytes: Bytes,
-    /// CRC32C of each 16 KiB of `bytes`; empty if they are not at hand.
+    /// CRC32C of each 16 KiB of `bytes`, or empty if they are not available.
     windows: Vec<u32>,
-    /// How many of the bytes were returned.
+    /// Number of bytes that were already returned.
     given: usize,
-    /// The block's checksum up to this piece, if the block is being read from its first byte.
+    /// The block's checksum up to this chunk, if the block is being read from its first byte.
     before: Option<Running>,
 }
 
-/// Where a reader's blocks are, after a refresh.
+/// The new locations of a reader's blocks after a refresh.
 struct Refreshed {
     found: KeyFound,
-    /// The key is gone, and the blocks were located through the lease.
+    /// The key could not be looked up, so the blocks were located through the read lease.
     is_leased: bool,
 }
 
-/// A read under way.
+/// A read of one range of a block that is in flight.
 enum Stretch {
     Copies(Fetch),
     Shards(StripeFetch),
-    /// With its one piece, until that is given.
+    /// A cache hit. It holds its only chunk until that is returned.
     Cached(Arc<Source>, Option<Piece>),
 }
 
@@ -98,34 +99,37 @@ impl Stretch {
     }
 }
 
-/// Reads a range of one generation of a key; dropping it gives the rest up. Once it has returned its first bytes, it
-/// reads to the end even if the key is overwritten or deleted, for at most `om.read_lease_max`.
+/// Streams a range of one generation of a key. Created by [`Client::reader`].
+///
+/// The reader verifies checksums, reads ahead, and fails over between replicas. Once it has returned its first bytes,
+/// it can read to the end even if the key is overwritten or deleted, for at most `om.read_lease_max`. Dropping the
+/// reader cancels the remaining reads.
 pub struct KeyReader {
     client: Client,
     ctx: CallContext,
     bucket: BucketAddress,
     key: Bytes,
     content: u64,
-    /// Its id where the bucket keeps versions: those are there still when the key is another.
+    /// The version id in a versioned bucket, with which the key can be looked up after it is overwritten.
     version: String,
     sources: Vec<Arc<Source>>,
     inline: Bytes,
-    /// Next byte of the key to give,
+    /// Offset in the key of the first byte after `current`.
     at: u64,
-    /// up to here.
+    /// Offset in the key at which the range ends.
     end: u64,
-    /// Up to where fetches are in the queue.
+    /// Offset in the key up to which fetches are queued.
     planned: u64,
     fetches: VecDeque<Stretch>,
     running: Option<Running>,
-    /// `at` is behind all of it.
+    /// The chunk that is being returned. `position` has already advanced past it.
     current: Current,
-    /// The CRC32Cs of the bytes that were returned last, if the caller wants them and they are at hand.
+    /// The CRC32Cs of the bytes that were returned last, if the caller requested them and they are available.
     windows: Option<Vec<u32>>,
     /// See [`KeyReader::set_window`].
     window: Option<u64>,
     lease: Option<Arc<ReadLease>>,
-    /// The lease is the caller's, whose download has begun with an earlier reader.
+    /// The caller owns the lease, and started its download with an earlier reader.
     is_lease_shared: bool,
     token_margin_ms: u64,
     refreshing: Option<BoxFuture<'static, Result<Refreshed, Error>>>,
@@ -133,7 +137,8 @@ pub struct KeyReader {
     begun: bool,
 }
 
-/// A key that is encrypted, as if its stored bytes were its own: for whoever has the key to them.
+/// Converts the lookup result of an encrypted key so that a reader returns the stored ciphertext. This is for callers
+/// that decrypt the data themselves.
 pub fn as_stored(mut found: KeyFound) -> KeyFound {
     if let Some(info) = &mut found.info
         && let Some(encryption) = info.meta.as_mut().and_then(|meta| meta.encryption.take())
@@ -143,17 +148,45 @@ pub fn as_stored(mut found: KeyFound) -> KeyFound {
     found
 }
 
-/// Whether a reader that is made of `found` now can begin with its tokens, and need not look the key up again: for whoever keeps locations.
+/// Returns whether the tokens in `found` are valid long enough to start a read without another lookup. This is for
+/// callers that cache block locations.
 pub fn is_fresh(found: &KeyFound, now_ms: u64) -> bool {
     let mut tokens = found.blocks.iter().filter_map(|block| block.token.as_ref());
     tokens.all(|token| token.expires_ms > now_ms.saturating_add(BEGIN_WITHIN_MS + TOKEN_MARGIN_MS))
 }
 
 impl Client {
-    /// Reads `range` of a key as it was found with `want_data`.
+    /// Creates a reader for the bytes `range` of a key. `found` is the result of [`Client::lookup_key`] with
+    /// `want_data` set.
     ///
     /// # Errors
-    /// `NotSupported` where the key is encrypted, unless [`as_stored`]; `InvalidArgument` where the range is beyond the key; `Internal` where the OM's answer does not cover it.
+    /// - `NotSupported` if the key is encrypted and `found` was not converted with [`as_stored`].
+    /// - `InvalidArgument` if the range extends past the end of the key.
+    /// - `Internal` if the blocks in `found` do not cover the range.
+    ///
+    /// # Examples
+    /// Read the last KiB of a key:
+    ///
+    /// ```no_run
+    /// # use ozone_client::{CallContext, Client, proto::om::v1 as om};
+    /// # use ozone_common::Error;
+    /// # async fn example(client: &Client, ctx: &CallContext, address: om::BucketAddress) -> Result<(), Error> {
+    /// let request = om::LookupKey {
+    ///     bucket: Some(address.clone()),
+    ///     key: "events.parquet".into(),
+    ///     want_data: true,
+    ///     ..Default::default()
+    /// };
+    /// let found = client.lookup_key(ctx, request).await?;
+    /// let length = found.info.as_ref().map_or(0, |info| info.length);
+    ///
+    /// let mut reader = client.reader(ctx, &address, &found, length.saturating_sub(1024)..length)?;
+    /// let mut footer: Vec<u8> = Vec::new();
+    /// while let Some(bytes) = reader.next().await? {
+    ///     footer.extend_from_slice(&bytes);
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn reader(
         &self,
         ctx: &CallContext,
@@ -170,7 +203,7 @@ impl Client {
     /// `found` may have expired.
     ///
     /// # Errors
-    /// As [`Client::reader`].
+    /// The same as [`Client::reader`].
     pub fn leased_reader(
         &self,
         ctx: &CallContext,
@@ -190,12 +223,12 @@ impl Client {
         found: &KeyFound,
         range: Range<u64>,
     ) -> Result<KeyReader, Error> {
-        let info = found.info.as_ref().ok_or_else(|| Error::internal("the OM's answer has no key"))?;
+        let info = found.info.as_ref().ok_or_else(|| Error::internal("the OM's lookup response has no key info"))?;
         if info.meta.as_ref().is_some_and(|meta| meta.encryption.is_some()) {
-            return Err(Error::new(ErrorCode::NotSupported, "the key is encrypted: it can be read over S3 only"));
+            return Err(Error::new(ErrorCode::NotSupported, "the key is encrypted: it can be read only over S3"));
         }
         if range.start > range.end || range.end > info.length {
-            return Err(Error::invalid(format!("bytes {range:?} of a key of {} bytes", info.length)));
+            return Err(Error::invalid(format!("invalid range {range:?} for a key of {} bytes", info.length)));
         }
         let mut reader = KeyReader {
             client: self.clone(),
@@ -227,13 +260,15 @@ impl Client {
 }
 
 impl KeyReader {
-    /// The next bytes, verified; `None` after the last. Never empty.
+    /// Returns the next verified bytes, or `None` at the end of the range. The bytes are never empty.
     ///
-    /// cancel-safe.
+    /// This method is cancel-safe.
     ///
     /// # Errors
-    /// `KeyChanged` where the generation is gone: retryable only before the first byte. `DeadlineExceeded` where the first byte
-    /// does not come by the context's deadline. Else the last replica's error, once all failed and fresh locations did not help.
+    /// - `KeyChanged` if the key was overwritten and its old blocks can no longer be read. Before the first byte, the
+    ///   caller can look up the key again and retry.
+    /// - `DeadlineExceeded` if the first byte does not arrive by the context's deadline.
+    /// - The last replica's error, if all replicas failed even after their locations were refreshed.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         if self.begun {
             return std::future::poll_fn(|cx| self.poll_next(cx)).await;
@@ -241,14 +276,15 @@ impl KeyReader {
         let deadline = self.ctx.deadline;
         match timeout_at(deadline, std::future::poll_fn(|cx| self.poll_next(cx))).await {
             Ok(outcome) => outcome,
-            Err(_) => Err(Error::new(ErrorCode::DeadlineExceeded, "no byte of the key could be had in time")),
+            Err(_) => Err(Error::new(ErrorCode::DeadlineExceeded, "timed out waiting for the first byte of the key")),
         }
     }
 
-    /// [`KeyReader::next`] with the CRC32C of each 16 KiB of the bytes, for whoever passes them on: mostly those that their writer made.
+    /// Like [`KeyReader::next`], but also returns the CRC32C of each 16 KiB, for callers that forward the data. If
+    /// possible, these are the checksums that the writer computed.
     ///
     /// # Errors
-    /// As [`KeyReader::next`].
+    /// The same as [`KeyReader::next`].
     pub async fn next_summed(&mut self) -> Result<Option<(Bytes, Vec<u32>)>, Error> {
         self.windows = Some(Vec::new());
         let Some(bytes) = self.next().await? else { return Ok(None) };
@@ -256,7 +292,7 @@ impl KeyReader {
         Ok(Some((bytes, crcs)))
     }
 
-    /// Bytes that are still to come.
+    /// Returns the number of bytes that are left to read.
     pub fn remaining(&self) -> u64 {
         self.end - self.at + (self.current.bytes.len() - self.current.given) as u64
     }
@@ -281,10 +317,11 @@ impl KeyReader {
         self.planned = self.at;
     }
 
-    /// [`KeyReader::next`] for streams of bodies; without the deadline of the first byte.
+    /// Polls for the next bytes like [`KeyReader::next`], for use in a body stream. It does not enforce the deadline
+    /// for the first byte.
     ///
     /// # Errors
-    /// As [`KeyReader::next`].
+    /// The same as [`KeyReader::next`].
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Error>> {
         loop {
             if !self.current.bytes.is_empty() {
@@ -309,7 +346,7 @@ impl KeyReader {
                 return Poll::Ready(Err(error));
             }
             let Some(head) = self.fetches.front_mut() else {
-                // Only a token about to end keeps the plan empty.
+                // The queue can be empty only because a token is about to expire.
                 self.refresh(Duration::ZERO);
                 continue;
             };
@@ -323,7 +360,8 @@ impl KeyReader {
                         return Poll::Ready(Err(self.final_error(error)));
                     }
                     tracing::debug!(
-                        error = %error, request_id = &*self.ctx.request_id, "no replica gave a block; locations are fetched anew"
+                        error = %error, request_id = &*self.ctx.request_id,
+                        "failed to read a block from any replica; refreshing its locations"
                     );
                     self.refresh(REFRESH_PAUSE * self.refreshes);
                 }
@@ -353,10 +391,11 @@ impl KeyReader {
         last
     }
 
-    /// Makes a piece the current one. A block that was read whole is compared with its committed checksum before its last
-    /// bytes are given.
+    /// Makes `chunk` the current chunk. If a block was read whole, verifies its committed checksum before returning its
+    /// last bytes.
     fn give(&mut self, piece: Piece) -> Result<(), Error> {
-        let stretch = self.fetches.front().ok_or_else(|| Error::internal("a piece of no read"))?;
+        let stretch =
+            self.fetches.front().ok_or_else(|| Error::internal("received a chunk while no read was in flight"))?;
         let (source, cache) = (stretch.source(), self.client.inner.cache.as_ref());
         let in_block = self.at - source.offset;
         let length = piece.bytes.len() as u64;
@@ -379,7 +418,7 @@ impl KeyReader {
             }
             return Err(Error::new(
                 ErrorCode::Corrupt,
-                format!("block {:#x}: its bytes are not those that were committed", source.block.id),
+                format!("block {} is corrupt: it does not match its committed checksum", block_name(&source.block)),
             )
             .with_retry(if self.begun { RetryClass::Never } else { RetryClass::Same }));
         }
@@ -393,7 +432,7 @@ impl KeyReader {
         Ok(())
     }
 
-    /// Returns how many reads may be in flight, and the most bytes of each.
+    /// Returns the maximum number of reads in flight, and the maximum size of each.
     fn read_ahead(&self) -> (usize, u64) {
         let tuning = &self.client.inner.tuning;
         match self.window {
@@ -420,7 +459,7 @@ impl KeyReader {
         while self.fetches.len() < prefetch && self.planned < self.end {
             let at = self.sources.partition_point(|source| source.end() <= self.planned);
             let Some(source) = self.sources.get(at) else {
-                return Err(Error::internal(format!("no block holds byte {} of the key", self.planned)));
+                return Err(Error::internal(format!("no block contains byte {} of the key", self.planned)));
             };
             let now_ms = *now_ms.get_or_insert_with(|| self.client.inner.env.clock.now_ms());
             if source.token.expires_ms <= now_ms.saturating_add(self.token_margin_ms) && self.refreshes < REFRESHES_MAX
@@ -428,7 +467,7 @@ impl KeyReader {
                 return Ok(());
             }
             let from = self.planned - source.offset;
-            // Ends at multiples of the read size, or with the stripe, so that no window is read twice.
+            // End the read at a multiple of the read size or stripe size, so that no checksum window is read twice.
             let step = source.scheme.map_or(read_size, |scheme| scheme.stripe_size() as u64);
             let to = ((from / step + 1) * step).min(source.block.length).min(self.end - source.offset);
             let to = to.min(read_max.saturating_add(from - from % BYTES_PER_CHECKSUM as u64));
@@ -447,7 +486,7 @@ impl KeyReader {
         Ok(())
     }
 
-    /// Looks the key up again, after a pause.
+    /// Starts to look up the key again after `pause`, to get current locations and tokens.
     fn refresh(&mut self, pause: Duration) {
         self.refreshes += 1;
         let client = self.client.clone();
@@ -486,13 +525,13 @@ impl KeyReader {
     fn relocate(&mut self, Refreshed { found, is_leased }: &Refreshed) -> Result<(), Error> {
         match &found.info {
             Some(info) if info.content == self.content => {}
-            _ => return Err(Error::new(ErrorCode::KeyChanged, "the key was written anew meanwhile")),
+            _ => return Err(Error::new(ErrorCode::KeyChanged, "the key was overwritten during the read")),
         }
         self.locate(found)?;
         if !is_leased {
             self.take_lease(found);
         }
-        // Tokens that live for less than the usual margin would otherwise be refreshed before every read.
+        // Without this, tokens whose TTL is below the usual margin would be refreshed before every read.
         let expires_ms = self.sources.first().map_or(u64::MAX, |source| source.token.expires_ms);
         let left_ms = expires_ms.saturating_sub(self.client.inner.env.clock.now_ms());
         self.token_margin_ms = TOKEN_MARGIN_MS.min(left_ms / 2);
@@ -504,7 +543,7 @@ impl KeyReader {
     fn locate(&mut self, found: &KeyFound) -> Result<(), Error> {
         if found.is_inline {
             if (found.inline.len() as u64) < self.end {
-                return Err(Error::internal("the OM's answer has fewer bytes than the key"));
+                return Err(Error::internal("the inline data from the OM is shorter than the key"));
             }
             self.inline = found.inline.clone();
             return Ok(());
@@ -512,29 +551,30 @@ impl KeyReader {
         if self.at == self.end {
             return Ok(());
         }
-        // The answer may hold only the blocks of the range that was asked for.
+        // The response may contain only the blocks of the requested range.
         let rest = self.at..self.end;
         let mut blocks = found.blocks.iter().filter(|located| overlaps(located, &rest)).peekable();
         let mut next = blocks.peek().map_or(0, |first| first.offset);
         if next > self.at {
-            return Err(Error::internal(format!("the key's blocks begin at {next}, after byte {}", self.at)));
+            return Err(Error::internal(format!("the key's blocks start at offset {next}, after byte {}", self.at)));
         }
         self.sources.clear();
         for located in blocks {
             let source = Source::new(located)?;
             if source.offset != next || source.block.length == 0 {
-                return Err(Error::internal(format!("the key's blocks leave a gap at {next}")));
+                return Err(Error::internal(format!("the key's blocks have a gap at offset {next}")));
             }
             next = source.end();
             self.sources.push(Arc::new(source));
         }
         if next < self.end {
-            return Err(Error::internal(format!("the key's blocks end at {next}, before byte {}", self.end)));
+            return Err(Error::internal(format!("the key's blocks end at offset {next}, before byte {}", self.end)));
         }
         Ok(())
     }
 
-    /// A stream that has given bytes cannot be begun again by whoever retries.
+    /// Sets the retry class of a `KeyChanged` error. The caller cannot restart a stream that has already returned
+    /// bytes.
     fn final_error(&self, error: Error) -> Error {
         match (error.code, self.begun) {
             (ErrorCode::KeyChanged, true) => error.with_retry(RetryClass::Never),

@@ -1,4 +1,4 @@
-//! How fast each datanode has answered lately: whom to ask first, and how long to wait before asking a second one too.
+//! Tracks the recent read latency of datanodes, to choose which replica to read first and when to hedge.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -9,15 +9,15 @@ use ozone_rpc::data::Target;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// LIMIT: datanodes remembered.
+/// LIMIT: maximum number of tracked datanodes.
 const NODES_MAX: usize = 4096;
-/// A datanode that failed is asked last for so long.
+/// How long a datanode is tried last after it failed a read.
 const FAILED_FOR: Duration = Duration::from_secs(10);
-/// Replicas whose mean is within this factor of the best share the reads.
+/// Replicas whose mean latency is within this factor of the lowest share the reads.
 const ALIKE: u32 = 2;
-/// Means below this are all alike.
+/// Mean latencies below this count as equal.
 const ALIKE_FLOOR: Duration = Duration::from_millis(1);
-/// Early hedges: each read earns a tenth of one, up to so many.
+/// Credit that an early hedge costs. Each read earns one credit, up to [`HEDGE_CREDIT_MAX`].
 const HEDGE_COST: i64 = 10;
 const HEDGES_SAVED_MAX: i64 = 100;
 
@@ -41,7 +41,7 @@ impl Latencies {
         Self { nodes: Mutex::default(), hedge_min, hedge_max, credit: AtomicI64::new(HEDGES_SAVED_MAX) }
     }
 
-    /// Takes the time from asking to the first bytes.
+    /// Records the time from a request to its first bytes.
     pub(crate) fn record(&self, node: DatanodeId, took: Duration) {
         let mut nodes = self.nodes.lock();
         if nodes.len() >= NODES_MAX && !nodes.contains_key(&node) {
@@ -50,13 +50,13 @@ impl Latencies {
         let stat = nodes.entry(node).or_insert(Stat { mean: took, p95: took, failed_until: None });
         stat.failed_until = None;
         stat.mean = (stat.mean * 7 + took) / 8;
-        // Steps up are 19 times those down, so that it rests where one in twenty is above.
+        // A step up is 19 times a step down, so the estimate settles at the value that one in twenty samples exceeds.
         let step = (stat.p95 / 64).max(Duration::from_micros(20));
         stat.p95 = if took > stat.p95 { stat.p95 + step * 19 } else { stat.p95.saturating_sub(step) };
         stat.p95 = stat.p95.max(stat.mean);
     }
 
-    /// The datanode failed a read.
+    /// Records that a datanode failed a read.
     pub(crate) fn failed(&self, node: DatanodeId) {
         let until = Some(Instant::now() + FAILED_FOR);
         let mut nodes = self.nodes.lock();
@@ -64,15 +64,18 @@ impl Latencies {
         nodes.entry(node).or_insert(unknown).failed_until = until;
     }
 
-    /// Indexes of a block's `replicas`, best first; failed ones come last. Those that are about as fast as the fastest share the blocks: the same one
-    /// is asked for the same block, so that the page caches of the cluster hold it once and not as often as it has copies.
+    /// Returns the indexes of a block's `replicas` in the order in which to try them: fastest first, recently failed
+    /// last.
+    ///
+    /// Among replicas of similar latency, the block id decides. A block is therefore always read from the same
+    /// datanode, and occupies only that datanode's page cache.
     pub(crate) fn order(&self, replicas: &[Target], block: u64) -> Vec<usize> {
         let now = Instant::now();
         let mut ranked: Vec<(bool, Duration, usize)> = {
             let nodes = self.nodes.lock();
             let rank = |(index, target): (usize, &Target)| match nodes.get(&target.datanode) {
                 Some(stat) => (stat.failed_until.is_some_and(|until| until > now), stat.mean, index),
-                // Unknown ones are tried: that is how they become known.
+                // Rank an unmeasured datanode first, so that it gets measured.
                 None => (false, Duration::ZERO, index),
             };
             replicas.iter().enumerate().map(rank).collect()
@@ -86,7 +89,8 @@ impl Latencies {
         order
     }
 
-    /// How long to wait for a datanode before asking another: its own 95th percentile, within the bounds.
+    /// Returns how long to wait for a datanode before hedging: 1.5 times its 95th percentile, within the configured
+    /// limits. Each call earns one hedge credit.
     pub(crate) fn hedge_after(&self, node: DatanodeId) -> Duration {
         self.credit
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |credit| Some((credit + 1).min(HEDGES_SAVED_MAX)))
@@ -95,13 +99,13 @@ impl Latencies {
         (p95 + p95 / 2).clamp(self.hedge_min, self.hedge_max)
     }
 
-    /// The longest wait, after which hedging needs no credit.
+    /// Returns the longest wait, after which a hedge needs no credit.
     pub(crate) fn hedge_max(&self) -> Duration {
         self.hedge_max
     }
 
-    /// Whether an early hedge is still cheap: they are at most about a tenth of all reads, so that a cluster that is slow
-    /// as a whole is not made slower by them.
+    /// Spends credit on an early hedge, and returns `false` if there is too little. This limits early hedges to about a
+    /// tenth of all reads, so that they do not add much load to a cluster that is slow overall.
     pub(crate) fn take_hedge(&self) -> bool {
         let take = |credit| (credit >= HEDGE_COST).then_some(credit - HEDGE_COST);
         self.credit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
@@ -131,7 +135,7 @@ mod tests {
         latencies.failed(replicas[1].datanode);
         latencies.failed(replicas[2].datanode);
         assert_eq!(latencies.order(&replicas, 0)[0], 0);
-        // What it was punished for is over once it answers again, or after FAILED_FOR.
+        // The penalty ends when the datanode responds again, or after `FAILURE_PENALTY`.
         latencies.record(replicas[1].datanode, Duration::from_millis(2));
         assert_eq!(latencies.order(&replicas, 0)[0], 1);
         latencies
@@ -147,7 +151,7 @@ mod tests {
         let latencies = Latencies::new(Duration::from_millis(30), Duration::from_secs(1));
         let node = target(1).datanode;
         for i in 0..5000_u64 {
-            // One in ten takes 200 ms.
+            // One read in ten takes 200 ms.
             let ms = if i % 10 == 0 { 200 } else { 40 };
             latencies.record(node, Duration::from_millis(ms));
         }

@@ -1,8 +1,7 @@
-//! Read leases: they keep the blocks of a running download, even if its key is overwritten or deleted.
+//! Read leases, which keep the blocks of a running download even if its key is overwritten or deleted.
 //!
-//! The OM keeps a deleted block for as long as a read token lives. A lease that is dropped early in that time causes no
-//! request at all. One task per client renews the older ones, many in one request, whether or not their readers are
-//! being polled.
+//! The OM keeps a deleted block for the TTL of a read token, so a lease that is dropped early in that time causes no
+//! request. One task per client renews the older leases in batches, whether or not their readers are being polled.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
@@ -21,16 +20,16 @@ use tokio::time::{Instant, timeout_at};
 use crate::client::{Client, Inner};
 use crate::context::CallContext;
 
-/// Longest time until the first renewal. The token's expiry gives only an estimate, because clocks differ.
+/// Maximum time until the first renewal. The token's expiry gives only an estimate, because clocks differ.
 const FIRST_RENEWAL_MAX: Duration = Duration::from_secs(10);
-/// Shortest time between two renewals of a client.
+/// Minimum time between two renewal rounds of a client.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// LIMIT: blocks of one request.
+/// LIMIT: maximum number of blocks in one request.
 const BATCH_MAX: usize = 1024;
 
-/// The leases of a client.
+/// The read leases of a client.
 #[derive(Default)]
 pub(crate) struct ReadLeases {
     state: Mutex<State>,
@@ -40,9 +39,9 @@ pub(crate) struct ReadLeases {
 #[derive(Default)]
 struct State {
     next: u64,
-    /// When each lease is to be renewed, and its blocks.
+    /// The next renewal time and the blocks of each lease, by lease id.
     leases: HashMap<u64, (Instant, Arc<[LocatedBlock]>)>,
-    /// When the renewing task wakes next; `None` if it is not running.
+    /// The next wakeup of the renewal task, or `None` if the task is not running.
     wakes_at: Option<Instant>,
 }
 
@@ -65,7 +64,8 @@ pub(super) fn overlaps(located: &LocatedBlock, range: &Range<u64>) -> bool {
     located.offset < range.end && end > range.start
 }
 
-/// Names a block by the id in the key's row, under which it will be deleted.
+/// Returns the form in which a block is leased. It has the id from the key's row, because the OM deletes the block
+/// under that id.
 fn leased(located: &LocatedBlock) -> LocatedBlock {
     let (block, token) = match &located.lease_token {
         Some(token) => {
@@ -78,8 +78,10 @@ fn leased(located: &LocatedBlock) -> LocatedBlock {
 }
 
 impl Client {
-    /// Leases the blocks that hold `range` of a key, for several [`Client::leased_reader`]s. A plain reader leases its
-    /// own range. The tokens in `found` must not have expired, and renewal needs a tokio runtime.
+    /// Leases the blocks that contain `range` of a key, to share the lease among several [`Client::leased_reader`]s.
+    ///
+    /// An ordinary reader leases its own range. The tokens in `found` must not have expired, and renewal needs a Tokio
+    /// runtime.
     pub fn lease(&self, found: &KeyFound, range: Range<u64>) -> Arc<ReadLease> {
         let blocks: Arc<[LocatedBlock]> =
             found.blocks.iter().filter(|block| overlaps(block, &range)).map(leased).collect();
@@ -109,7 +111,7 @@ impl Client {
         Arc::new(ReadLease { leases, number, blocks })
     }
 
-    /// Returns locations and fresh tokens for blocks that are named as in [`RenewRead`].
+    /// Returns locations and fresh tokens for `blocks`, which must have the form that [`RenewRead`] requires.
     pub(crate) async fn locate_blocks(
         &self,
         ctx: &CallContext,
@@ -121,11 +123,15 @@ impl Client {
         }
         match located.len() == blocks.len() {
             true => Ok(located),
-            false => Err(Error::internal(format!("the OM located {} of {} blocks", located.len(), blocks.len()))),
+            false => Err(Error::internal(format!(
+                "the OM returned locations for {} of {} blocks",
+                located.len(),
+                blocks.len()
+            ))),
         }
     }
 
-    /// Renews the leases of `blocks` and returns how long they last.
+    /// Renews the leases of `blocks` and returns their TTL.
     async fn renew_blocks(&self, blocks: &[&LocatedBlock]) -> Result<Duration, Error> {
         let mut life = FIRST_RENEWAL_MAX;
         for batch in blocks.chunks(BATCH_MAX) {
@@ -138,7 +144,7 @@ impl Client {
 }
 
 impl ReadLease {
-    /// Returns the leased blocks that hold `range` of the key.
+    /// Returns the leased blocks that contain `range` of the key.
     pub(super) fn blocks(&self, range: &Range<u64>) -> Vec<LocatedBlock> {
         self.blocks.iter().filter(|block| overlaps(block, range)).cloned().collect()
     }
@@ -183,7 +189,10 @@ async fn renew_due(client: &Client, leases: &ReadLeases) {
         Ok(life) => now + life / 3,
         Err(error) => {
             if let Some(held_back) = WARNINGS.pass() {
-                tracing::warn!(%error, held_back, "failed to renew read leases; retrying, but downloads of deleted keys may fail");
+                tracing::warn!(
+                    %error, held_back,
+                    "failed to renew read leases; retrying, but downloads of deleted keys may fail"
+                );
             }
             Instant::now() + RETRY_AFTER
         }

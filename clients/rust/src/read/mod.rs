@@ -1,13 +1,17 @@
-//! Reading: located blocks to verified bytes.
+//! The read path, which fetches a key's blocks from datanodes and verifies them. Start with
+//! [`Client::reader`](crate::Client::reader).
 //!
 //! ```text
-//!   KeyReader ── plans ──▶ Fetch, Fetch (prefetch) ── each from one replica at a time, a second one where the first is late
-//!      │                          └─ of an erasure-coded block: StripeFetch ── several shards, computed from others where one fails
-//!      ├ what is read again and again comes from the Cache, where there is one
-//!      │ every window's CRC32C is checked here; a bad one goes to another replica and is reported to the bad one
-//!      └ all replicas of a block failed, or tokens end: the key is looked up again under the same generation,
-//!        or, if it was overwritten or deleted, its blocks are located through the ReadLease
+//!   KeyReader ── plans and prefetches ──┬─▶ Fetch: a replicated block, hedged to a second replica if the first is slow
+//!                                       ├─▶ StripeFetch: an erasure-coded block, reconstructed if a shard fails
+//!                                       └─▶ Cache: data that is read repeatedly, if the cache is enabled
 //! ```
+//!
+//! The client verifies the CRC32C of every checksum window. On a mismatch it reports the corrupt replica to its
+//! datanode and reads from another replica.
+//!
+//! If all replicas of a block fail or its token expires, the reader looks up the same generation of the key again. If
+//! the key was overwritten or deleted, the reader locates its blocks through its [`ReadLease`].
 
 pub(crate) mod cache;
 pub(crate) mod copy;

@@ -1,14 +1,15 @@
-//! One stretch of an erasure-coded block, within one stripe.
+//! Reads a range of an erasure-coded block that lies within one stripe.
 //!
 //! ```text
-//!   the cells with the bytes asked for, each from its shard ──▶ all there: given as they are
-//!      │ one fails, or is late
+//!   read each requested cell from its shard ──▶ all arrive: return them unchanged
+//!      │ a shard fails or is slow
 //!      ▼
-//!   the same rows of other shards, until there are as many as the code needs ──▶ what is missing is computed
+//!   read the same offsets of other shards, until there are enough to decode ──▶ reconstruct the missing cells
 //! ```
-//! What was read already is not read again: a stripe with a lost cell costs one cell of parity more, no other byte.
 //!
-//! Memory: the stretch, and as much parity as cells are missing.
+//! No data is read twice, so a full stripe with one lost cell costs only one additional parity cell.
+//!
+//! Memory: the requested range, plus one parity cell for each missing cell.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -30,17 +31,18 @@ use tokio::time::Instant;
 use super::fetch::{Fetch, Piece, Source};
 use crate::client::Client;
 
-/// Reads bytes `range` of the block, which lie in one stripe.
+/// Reads the bytes `range` of a block. The range must lie within one stripe.
 ///
 /// # Errors
-/// The last shard's, once fewer are left than the code needs.
+/// The last shard's error, once too few shards are left to decode the stripe.
 pub(crate) async fn read(
     client: &Client,
     request_id: &Arc<str>,
     source: &Arc<Source>,
     range: Range<u64>,
 ) -> Result<Vec<Piece>, Error> {
-    let scheme = source.scheme.ok_or_else(|| Error::internal("a block without shards is read as if it had any"))?;
+    let scheme =
+        source.scheme.ok_or_else(|| Error::internal("cannot read a stripe of a block that is not erasure-coded"))?;
     let layout = Layout::new(scheme, source.block.length);
     let (mut cells, mut at) = (Vec::with_capacity(scheme.code().data()), range.start);
     while at < range.end {
@@ -63,7 +65,7 @@ pub(crate) async fn read(
     shards.read(&cells).await
 }
 
-/// Bytes of a shard that are there.
+/// A contiguous range of a shard that was read or reconstructed.
 struct Got {
     at: u64,
     pieces: Vec<Piece>,
@@ -80,7 +82,7 @@ impl Got {
         range.start <= from && range.end >= to
     }
 
-    /// `count` bytes from `from` on; zeros behind its last.
+    /// Returns `count` bytes from offset `from`, padded with zeros past the end of the data.
     fn rows(&self, from: u64, count: usize) -> Bytes {
         let skip = (from - self.at) as usize;
         if let [piece] = &self.pieces[..]
@@ -99,7 +101,7 @@ impl Got {
     }
 }
 
-/// Which bytes of which shard were asked for, and what came.
+/// The result of one shard read: the shard's index, the requested range and the outcome.
 type Answer = (usize, Range<u64>, Result<Vec<Piece>, Error>);
 
 struct Shards<'a> {
@@ -108,7 +110,7 @@ struct Shards<'a> {
     source: &'a Arc<Source>,
     code: Code,
     layout: Layout,
-    /// Not to be asked (again).
+    /// Shards that have failed or are known to be missing, and must not be requested.
     failed: BTreeSet<usize>,
     got: BTreeMap<usize, Got>,
     asked: BTreeMap<usize, Range<u64>>,
@@ -125,7 +127,7 @@ impl Shards<'_> {
         let nodes = cells.iter().filter_map(|cell| self.source.replicas.get(cell.shard));
         let mut patience = nodes.map(|target| latencies.hedge_after(target.datanode)).max().unwrap_or_default();
         let mut late = Box::pin(tokio::time::sleep(patience));
-        // How often it was waited for that long.
+        // Number of times that the hedge delay has elapsed.
         let mut waits = 0_usize;
         loop {
             let mut missing = self.missing(cells);
@@ -134,16 +136,17 @@ impl Shards<'_> {
             }
             missing.retain(|cell| waits > 0 || self.failed.contains(&cell.shard));
             if !missing.is_empty() {
-                // The rows of all that will not come, or not in time.
+                // Cover the offsets of all cells that have failed or are slow.
                 let from = missing.iter().map(|cell| cell.offset).min().unwrap_or_default();
                 let to = missing.iter().map(|cell| cell.offset + cell.length).max().unwrap_or_default();
                 if self.compute(&missing, from, to)? {
                     continue;
                 }
-                // Those that are asked in their place may be late too.
+                // The substitute shards may be slow too, so request one more for each further hedge.
                 self.ask_others(&missing, from, to, waits.saturating_sub(1));
                 if self.reading.is_empty() {
-                    let none = || Error::new(ErrorCode::Unavailable, "too few of its shards can be reached");
+                    let none =
+                        || Error::new(ErrorCode::Unavailable, "cannot read the block: too few shards are reachable");
                     return Err(last_error.unwrap_or_else(none));
                 }
             }
@@ -165,7 +168,8 @@ impl Shards<'_> {
                 }
                 () = &mut late => {
                     if patience < latencies.hedge_max() && !latencies.take_hedge() {
-                        // Too many hedges: everything seems to be slow. One that waited for the longest time is made anyway.
+                        // The hedge credit is used up, so the whole cluster seems slow. Hedge only after `hedge_max`,
+                        // which needs no credit.
                         patience = latencies.hedge_max();
                     } else {
                         waits += 1;
@@ -211,13 +215,14 @@ impl Shards<'_> {
         }));
     }
 
-    /// Whether rows `from..to` of a shard are there. What is behind its end is, for that is zeros.
+    /// Returns whether the offsets `from..to` of a shard are available. Offsets past the shard's end always are,
+    /// because they count as zeros.
     fn has(&self, shard: usize, from: u64, to: u64) -> bool {
         let end = self.layout.shard_length(shard).min(to);
         end <= from || self.got.get(&shard).is_some_and(|got| got.covers(from, end))
     }
 
-    /// Asks for rows `from..to` of as many shards as it takes to compute what is `missing`, and of `more`.
+    /// Requests the offsets `from..to` of enough shards to reconstruct the `missing` cells, and of `extra` more shards.
     fn ask_others(&mut self, missing: &[Cell], from: u64, to: u64, more: usize) {
         let end = |shard: usize| self.layout.shard_length(shard).min(to);
         let is_coming = |shard: usize| {
@@ -230,14 +235,15 @@ impl Shards<'_> {
         let others = rest.into_iter().take((self.code.data() + more).saturating_sub(there.len()));
         let others: Vec<(usize, u64)> = others.map(|shard| (shard, end(shard))).collect();
         for (shard, end) in others {
-            // With what is there of it, or on its way, so that nothing of that is missed later.
+            // Include the shard's range that is already received or in flight, because the response replaces it.
             let known = self.got.get(&shard).map(Got::range).into_iter().chain(self.asked.get(&shard).cloned());
             let range = known.fold(from..end, |all, known| all.start.min(known.start)..all.end.max(known.end));
             self.ask(shard, range);
         }
     }
 
-    /// Computes rows `from..to` of the `missing` cells' shards, where enough others are there.
+    /// Reconstructs the offsets `from..to` of the `missing` cells' shards. Returns `false` if too few other shards are
+    /// available.
     fn compute(&mut self, missing: &[Cell], from: u64, to: u64) -> Result<bool, Error> {
         let count = (to - from) as usize;
         let rows = |shard: usize| match self.got.get(&shard) {
@@ -259,7 +265,7 @@ impl Shards<'_> {
         Ok(true)
     }
 
-    /// The bytes of a cell, which are there, with their checksums.
+    /// Returns the bytes of an available cell, with their checksums.
     fn take(&self, cell: &Cell) -> Vec<Piece> {
         let Some(got) = self.got.get(&cell.shard) else { return Vec::new() };
         let summed = |bytes: Bytes| Piece { crc32c: Some(crc32c(&bytes)), bytes, windows: Vec::new() };
@@ -274,7 +280,7 @@ impl Shards<'_> {
     }
 }
 
-/// A stretch that is read as a whole, and given piece by piece.
+/// A read of a range within one stripe. It fetches the whole range and then returns it chunk by chunk.
 pub(super) struct StripeFetch {
     source: Arc<Source>,
     reading: Option<BoxFuture<'static, Result<Vec<Piece>, Error>>>,
@@ -282,7 +288,7 @@ pub(super) struct StripeFetch {
 }
 
 impl StripeFetch {
-    /// Bytes `at..end` of a block, which lie in one stripe.
+    /// Creates a fetch for the bytes `start..end` of a block, which must lie within one stripe.
     pub(super) fn new(client: &Client, request_id: &Arc<str>, source: &Arc<Source>, at: u64, end: u64) -> Self {
         let (client, request_id, block) = (client.clone(), request_id.clone(), source.clone());
         let reading = async move { read(&client, &request_id, &block, at..end).await };
@@ -293,7 +299,7 @@ impl StripeFetch {
         &self.source
     }
 
-    /// As [`Fetch::poll_start`].
+    /// Starts the read, like [`Fetch::poll_start`].
     pub(super) fn poll_start(&mut self, cx: &mut Context<'_>) {
         if let Some(reading) = &mut self.reading
             && let Poll::Ready(outcome) = reading.poll_unpin(cx)
@@ -303,7 +309,7 @@ impl StripeFetch {
         }
     }
 
-    /// As [`Fetch::poll_next`].
+    /// Returns the next chunk, like [`Fetch::poll_next`].
     pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Piece>, Error>> {
         self.poll_start(cx);
         match &mut self.read {

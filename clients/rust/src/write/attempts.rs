@@ -10,10 +10,11 @@ use crate::client::Client;
 use crate::context::CallContext;
 use crate::lease::BlockLease;
 
-/// LIMIT: containers that one block tries without a pause. A datanode's restart closes all its open containers, and the
-/// client can hold ids in each of them.
+/// LIMIT: maximum number of containers that one block tries without backoff. A datanode's restart closes all its open
+/// containers, and the client can hold ids in each of them.
 const QUICK_MAX: usize = 32;
-/// Attempts that must end on full disks before the cluster counts as full. Each one uses other datanodes if it can.
+/// Number of attempts that must fail on full disks before the cluster counts as full. Each attempt uses other datanodes
+/// if possible.
 const FULL_ATTEMPTS: u32 = 3;
 
 /// The failed attempts of one block.
@@ -25,7 +26,7 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
-    /// Records the failures of a lease's replicas, and returns when the next attempt is due.
+    /// Records the failures of a lease's replicas, and waits until the next attempt is due.
     ///
     /// # Errors
     /// The last failure, if the deadline would pass or no further attempt can succeed.
@@ -44,8 +45,8 @@ impl Attempts {
         }
         let is_busy = failed.iter().all(|(_, error)| blame(error) == Blame::Later);
         let Some((_, error)) = failed.pop() else { return Ok(()) };
-        let error = error.context(format_args!("write block {}", lease.block));
-        tracing::debug!(request_id = &*ctx.request_id, %error, "the block is tried in another container");
+        let error = error.context(format_args!("failed to write block {}", lease.block));
+        tracing::debug!(request_id = &*ctx.request_id, %error, "retrying the block in another container");
         let container = lease.block.container();
         if is_busy || self.containers.len() == QUICK_MAX || self.containers.contains(&container) {
             return self.backoff.pause(error, ctx.deadline, &*client.inner.env.rng).await;

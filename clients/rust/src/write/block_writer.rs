@@ -1,12 +1,13 @@
-//! A large block: chunks to all replicas in parallel under a credit window.
+//! Writes a large replicated block, by sending its chunks to all replicas in parallel under a credit window.
 //!
 //! ```text
 //!   open on all ── chunk* ── finish on all ──▶ Block { epoch, length }
-//!                    │ a replica fails or is late: no chunk more
+//!                    │ a replica fails or is slow: stop sending chunks
 //!                    ▼
-//!   report to the OM (which has the SCM log the smaller membership) ── seal the survivors under the new epoch ──▶ Block
+//!   report to the OM (the SCM logs the smaller membership) ── seal the survivors under the new epoch ──▶ Block
 //! ```
-//! Memory: chunks in flight, at most the datanodes' window (0.5 to 4 MiB) or one chunk.
+//!
+//! Memory: the chunks in flight, which are limited to the datanodes' window (0.5 to 4 MiB) or to one chunk.
 
 use std::sync::Arc;
 
@@ -42,12 +43,12 @@ struct ChunkDone {
     failed: Vec<(usize, Error)>,
 }
 
-/// A new block, open on all datanodes of a container.
+/// A new block that is open on all member datanodes of a container.
 pub(super) struct Opened {
     pub lease: BlockLease,
-    /// In the container's order.
+    /// A connection to each member datanode, in the container's order.
     pub connections: Vec<Arc<Connection>>,
-    /// Bytes that may be on their way to each without an answer.
+    /// Maximum number of unacknowledged bytes per datanode.
     pub window: usize,
 }
 
@@ -95,7 +96,10 @@ pub(super) async fn open(
     }
 }
 
-/// Who was asked to open a block. Unless all did, each is told that it is given up, also one whose answer nobody waited for: its container could not close for a while.
+/// Abandons a block on drop, on every datanode that was sent its open request.
+///
+/// This includes datanodes that have not responded yet, because an open block delays the close of its container. The
+/// guard is cleared once all datanodes have opened the block.
 struct Asked {
     farewell: Request,
     connections: Mutex<Vec<Arc<Connection>>>,
@@ -107,25 +111,25 @@ impl Drop for Asked {
     }
 }
 
-/// Tells a datanode that the block is given up.
+/// Builds the request that makes a datanode discard an open block.
 pub(super) fn abandon(ctx: &CallContext, lease: &BlockLease) -> Request {
     request_of(ctx, request::Op::AbandonBlock(AbandonBlock { block: lease.block.get() }))
 }
 
-/// Whether a chunk was taken.
+/// Whether a block accepted a chunk.
 pub(crate) enum Pushed {
-    /// On its way to all replicas.
+    /// The chunk is in flight to all replicas.
     Taken,
-    /// A replica was lost before: the block must end, and the chunk go into another.
+    /// A replica failed earlier. The caller must finish this block and write the chunk to a new one.
     Broken,
 }
 
-/// A block being written.
+/// Writes one replicated block.
 pub(crate) struct BlockWriter {
     client: Client,
     ctx: CallContext,
     lease: BlockLease,
-    /// Those that have not failed.
+    /// The replicas that have not failed.
     replicas: Vec<Replica>,
     failed: Vec<(usize, Error)>,
     window: usize,
@@ -133,7 +137,7 @@ pub(crate) struct BlockWriter {
     crc32c: u32,
     in_flight: FuturesUnordered<BoxFuture<'static, ChunkDone>>,
     in_flight_bytes: usize,
-    /// See [`BlockWriter::set_patient`].
+    /// See [`BlockWriter::set_long_lag_timeout`].
     is_patient: bool,
     ended: bool,
 }
@@ -164,13 +168,15 @@ impl BlockWriter {
         })
     }
 
-    /// Bytes that the block may still take.
+    /// Returns the number of bytes that still fit in the block.
     pub(crate) fn room(&self) -> u64 {
         self.lease.max_length.min(self.client.inner.tuning.block_size.get()).saturating_sub(self.sent)
     }
 
-    /// Lets a replica be as late with the following chunks as with the end of the block. A slow upload loses little by
-    /// waiting, but all open blocks of a container fail if their writers give up different replicas of it.
+    /// Sets whether the following chunks use `slow_finish_timeout` instead of the shorter `slow_replica_timeout`.
+    ///
+    /// A slow upload loses little by waiting, but all open blocks of a container fail if their writers drop different
+    /// replicas of it.
     pub(crate) fn set_patient(&mut self, is_patient: bool) {
         self.is_patient = is_patient;
     }
@@ -179,9 +185,10 @@ impl BlockWriter {
         Instant::now() + self.client.inner.tuning.step_timeout.duration()
     }
 
-    /// Sends a chunk to all replicas once the window has room for it.
+    /// Sends a chunk to all replicas, once it fits in the credit window.
     ///
-    /// cancel-safe only in that dropping the writer gives the block up: a chunk may have reached some replicas.
+    /// Not cancel-safe, because the chunk may have reached only some replicas. After a cancellation, drop the writer,
+    /// which abandons the block.
     pub(crate) async fn chunk(&mut self, payload: &Payload, crcs: &[u32]) -> Result<Pushed, Error> {
         while self.in_flight_bytes > 0 && self.in_flight_bytes + payload.len() > self.window {
             self.settle_one().await;
@@ -197,9 +204,9 @@ impl BlockWriter {
         let mut answers = Vec::with_capacity(self.replicas.len());
         let mut failed = Vec::new();
         for replica in &self.replicas {
-            // One after the other, so that chunks of a block reach each replica in order. This waits for credit only,
-            // which a datanode that stands still uses up; it must not hold up the others for long, unless the block
-            // cannot do without it.
+            // Send sequentially, so that each replica receives the block's chunks in order. Sending waits only for
+            // credit, which runs out if a datanode stalls. Such a datanode must not delay the others for long, unless
+            // the block needs it to reach `min_replicas`.
             let is_needed = self.replicas.len() - failed.len() <= self.lease.min_replicas;
             let until = if is_needed { deadline } else { deadline.min(Instant::now() + late) };
             match replica.connection.send(&request, payload.clone(), until).await {
@@ -233,7 +240,7 @@ impl BlockWriter {
         }
     }
 
-    /// Replicas that failed take no further part.
+    /// Removes failed replicas from the write, and abandons the block on them.
     fn lose(&mut self, failed: Vec<(usize, Error)>) {
         for (index, error) in failed {
             if let Some(at) = self.replicas.iter().position(|replica| replica.index == index) {
@@ -244,7 +251,7 @@ impl BlockWriter {
         }
     }
 
-    /// Makes the block final on all replicas, or seals it on those that are left. `None` where it has no bytes.
+    /// Finishes the block on all replicas, or seals it on the survivors. Returns `None` if the block is empty.
     pub(crate) async fn finish(mut self) -> Result<Option<(Block, GrantHold)>, Error> {
         self.drain().await;
         if self.sent == 0 {
@@ -268,14 +275,18 @@ impl BlockWriter {
         let epoch = if self.failed.is_empty() { self.lease.epoch } else { self.seal_survivors(is_finished).await? };
         self.ended = true;
         let block = Block { id: self.lease.block.get(), epoch, length: self.sent, crc32c: self.crc32c };
-        // The rest of the lease is dropped with `self`; the hold goes to whoever commits.
+        // The lease is dropped with `self`, so give the caller its own hold for the commit.
         let hold = self.lease.hold.share();
         Ok(Some((block, hold)))
     }
 
-    /// After a replica was lost: the smaller membership is logged first, then the survivors promise to take nothing under an
-    /// older epoch, and only then the block may be committed. Gives its epoch. Where they have finished the block it is final as it is, and may have been
-    /// copied meanwhile: then it keeps its epoch.
+    /// Makes the block committable after a replica has failed, and returns the block's epoch.
+    ///
+    /// The SCM first logs the smaller membership. The survivors are then sealed, after which they reject writes under
+    /// an older epoch. Only then may the block be committed.
+    ///
+    /// If the survivors have already finished the block (`is_finished`), it is immutable and may have been replicated
+    /// since, so it keeps its epoch.
     async fn seal_survivors(&mut self, is_finished: bool) -> Result<u32, Error> {
         let client = self.client.clone();
         let mut epoch = self.lease.epoch;
@@ -298,7 +309,7 @@ impl BlockWriter {
             let ctx = self.ctx.renewed(client.inner.tuning.step_timeout.duration());
             let reply = client.report_failed_write(&ctx, report).await?;
             epoch = reply.epoch;
-            // Someone else may have reported others.
+            // Other writers may have reported further replicas.
             let is_member = |replica: &mut Replica| {
                 reply.members.iter().any(|m| m.datanode == replica.connection.target().datanode.as_bytes()[..])
             };
@@ -331,7 +342,7 @@ impl BlockWriter {
                 Some(response::Op::BlockSealed(sealed)) if sealed.length == length => Ok(()),
                 Some(response::Op::BlockSealed(sealed)) => Err(Error::new(
                     ErrorCode::BlockNotFound,
-                    format!("{target}: it sealed {} of {length} bytes", sealed.length),
+                    format!("{target}: sealed the block at {} bytes instead of {length}", sealed.length),
                 )),
                 _ => Err(unexpected(&replica.connection, "SealBlock")),
             }
@@ -348,7 +359,7 @@ impl BlockWriter {
         Err(Error::new(
             ErrorCode::Unavailable,
             format!(
-                "block {}: {} of {} replicas are left, {} are needed; the last failure: {why}",
+                "failed to write block {}: {} of {} replicas are left, but {} are required; last error: {why}",
                 self.lease.block,
                 self.replicas.len(),
                 self.lease.replicas.len(),
@@ -362,7 +373,7 @@ impl BlockWriter {
     }
 }
 
-/// A writer that goes away in the middle tells the datanodes, which hold the block open otherwise.
+/// Abandons an unfinished block, which the datanodes would otherwise keep open.
 impl Drop for BlockWriter {
     fn drop(&mut self) {
         if !self.ended && !self.replicas.is_empty() {
@@ -379,5 +390,5 @@ pub(super) fn request_of(ctx: &CallContext, op: request::Op) -> Request {
 }
 
 fn unexpected(connection: &Connection, op: &str) -> Error {
-    Error::internal(format!("{}: the answer to {op} is another's", connection.target()))
+    Error::internal(format!("{}: the response to {op} has an unexpected type", connection.target()))
 }

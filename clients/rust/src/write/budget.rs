@@ -1,6 +1,6 @@
-//! Memory that the writers of a client share, so that it does not grow with their number.
+//! Memory budgets that all writers of a client share, so that memory use does not grow with their number.
 //!
-//! Each replication has budgets of its own, so writers that wait for one kind of container do not delay the others.
+//! Each replication has separate budgets, so writers that wait for one kind of container do not delay the others.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,15 +12,15 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-/// LIMIT: chunks that narrow writers have on their way to datanodes.
+/// LIMIT: maximum number of chunks that narrow writers have in flight to datanodes.
 const CHUNKS_MAX: usize = 128;
-/// How long a chunk waits for its turn. It is in memory already, so it may go ahead of chunks that are stuck.
+/// How long a chunk waits for a permit. The chunk is already in memory, so after this time it is sent without one.
 const CHUNK_PATIENCE: Duration = Duration::from_secs(1);
-/// LIMIT: bytes of staged stripes that narrow writers read back and write at a time.
+/// LIMIT: maximum number of bytes of staged stripes that narrow writers read back and write concurrently.
 const STRIPE_BYTES_MAX: usize = 64 << 20;
-/// LIMIT: how long a stripe waits for that memory. Thousands of uploads may complete a stripe at the same moment.
+/// LIMIT: how long a stripe waits for that memory. Thousands of uploads may complete a stripe at the same time.
 const STRIPE_PATIENCE: Duration = Duration::from_secs(300);
-/// LIMIT: files that keep more than a few bytes to merge their last blocks (`tail.rs`).
+/// LIMIT: maximum number of files that buffer a long tail in order to merge their last blocks (`tail.rs`).
 const LONG_TAILS_MAX: usize = 128;
 
 type Budgets = Mutex<BTreeMap<Replication, Arc<Semaphore>>>;
@@ -44,21 +44,22 @@ fn budget(budgets: &Budgets, replication: Replication, size: usize) -> Arc<Semap
 }
 
 impl WriteBudgets {
-    /// Waits briefly for the turn of a narrow writer's chunk. Returns `None` if the chunk goes out of turn.
+    /// Waits briefly for a permit to send a narrow writer's chunk. Returns `None` on timeout, and the caller then sends
+    /// the chunk anyway.
     pub(super) async fn chunk(&self, replication: Replication) -> Option<OwnedSemaphorePermit> {
         let chunks = budget(&self.chunks, replication, CHUNKS_MAX);
         timeout(CHUNK_PATIENCE, chunks.acquire_owned()).await.ok()?.ok()
     }
 
-    /// Waits for the memory to write `bytes` that were staged. Their parity takes about as much again.
+    /// Waits for the memory to write `bytes` staged bytes, and for the same amount again for their parity.
     ///
     /// # Errors
-    /// `Overloaded` if that takes too long.
+    /// `Overloaded` if the wait times out.
     pub(super) async fn stripe(&self, replication: Replication, bytes: u64) -> Result<OwnedSemaphorePermit, Error> {
         let stripes = budget(&self.stripes, replication, STRIPE_BYTES_MAX);
         let permits = (2 * bytes).min(STRIPE_BYTES_MAX as u64) as u32;
         timeout(STRIPE_PATIENCE, stripes.acquire_many_owned(permits)).await.ok().and_then(Result::ok).ok_or_else(|| {
-            let text = format!("cannot write a stripe of {replication}: too many wait for datanodes; try again later");
+            let text = format!("cannot write a stripe of {replication}: timed out waiting for memory; try again later");
             Error::new(ErrorCode::Overloaded, text)
         })
     }

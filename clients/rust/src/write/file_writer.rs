@@ -1,4 +1,4 @@
-//! A file that others read while it is written: each sync makes what was written so far everybody's.
+//! Writes a file that can be read while it is open. Each sync makes the data written so far visible.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -15,12 +15,12 @@ use super::{KeyWriter, Written};
 use crate::client::{Client, Inner};
 use crate::context::CallContext;
 
-/// Bound of one step; a file may be open for as long as its writer likes.
+/// Timeout of each step. The file itself can stay open indefinitely.
 const STEP: Duration = Duration::from_secs(60);
-/// How often leases are renewed: thrice in the time after which others may take them.
+/// Interval between lease renewals: a third of the time after which another writer may take over the lease.
 const RENEWAL: Duration = Duration::from_secs(20);
 
-/// Tells the OM that a writer lives, until it is stopped.
+/// Renews the file leases of `holder` periodically, until `stop` is cancelled or the client is dropped.
 async fn renew(inner: Weak<Inner>, holder: String, stop: CancellationToken) {
     loop {
         tokio::select! {
@@ -30,32 +30,49 @@ async fn renew(inner: Weak<Inner>, holder: String, stop: CancellationToken) {
         let Some(client) = inner.upgrade().map(|inner| Client { inner }) else { return };
         let request = om::RenewLease { holder: holder.clone() };
         if let Err(error) = client.renew_lease(&CallContext::new("lease renewal", None, RENEWAL), request).await {
-            tracing::warn!(%error, "the lease of an open file was not renewed");
+            tracing::warn!(%error, "failed to renew the lease of an open file; retrying");
         }
     }
 }
 
-/// See the module. Dropped before [`FileWriter::close`] has succeeded, the file is closed as it was synced last.
+/// Appends to an open file, which other clients can read meanwhile.
+///
+/// Get one from [`FileSystem::create`](crate::fs::FileSystem::create) or
+/// [`FileSystem::append`](crate::fs::FileSystem::append). [`FileWriter::sync`] makes the data written so far durable
+/// and visible. If the writer is dropped before [`FileWriter::close`] succeeds, the file is closed with the data of its
+/// last sync.
+///
+/// # Examples
+/// ```no_run
+/// # use ozone_client::{CallContext, fs::FileSystem};
+/// # async fn example(fs: &FileSystem, ctx: &CallContext) -> Result<(), ozone_common::Error> {
+/// let mut writer = fs.append(ctx, &fs.find("/analytics/events/wal")?).await?;
+/// writer.write("first record\n".into()).await?;
+/// writer.sync().await?; // Readers now see the first record.
+/// writer.write("second record\n".into()).await?;
+/// writer.close().await?;
+/// # Ok(()) }
+/// ```
 pub struct FileWriter {
     client: Client,
     ctx: CallContext,
     bucket: om::BucketInfo,
-    /// 0 once the file is closed.
+    /// The id of the file lease, or 0 once the file is closed.
     lease: u64,
-    /// Bytes that everybody reads; 0 where they are inline and come again.
+    /// Number of bytes that are visible to readers. It is 0 for an inline file, whose bytes must be written again.
     synced: u64,
-    /// Those, until something is appended.
+    /// The file's inline bytes, until the first append writes them again.
     inline: Bytes,
-    /// What is written takes the place of what is there.
+    /// The next commit replaces the file's contents instead of appending to them.
     anew: bool,
     epoch: u64,
-    /// See [`FileWriter::close_concat`]; 0 = none.
+    /// The id passed to [`FileWriter::close_concat`], or 0.
     concat: u64,
     writer: Option<KeyWriter>,
     is_narrow: bool,
     tail: Tail,
     failure: Option<Error>,
-    /// `None` where somebody else has the file open.
+    /// Stops the lease renewal on drop. It is `None` if another client holds and renews the lease.
     renewal: Option<DropGuard>,
 }
 
@@ -64,7 +81,7 @@ impl Drop for FileWriter {
         let (true, Some(renewal), Ok(runtime)) = (self.lease != 0, self.renewal.take(), Handle::try_current()) else {
             return;
         };
-        // By its lease: the path may lead to another writer's file by now.
+        // Identify the file by its lease, because the path may refer to another writer's file by now.
         let request = om::SyncFile {
             bucket: self.bucket.address.clone(),
             lease: self.lease,
@@ -73,12 +90,15 @@ impl Drop for FileWriter {
         };
         let (client, ctx) = (self.client.clone(), self.ctx.clone());
         runtime.spawn(async move {
-            // Until it is answered: the file would stay open until its lease expires.
+            // Retry until the OM responds, because the file would otherwise stay open until its lease expires.
             while let Err(error) = client.sync_file(&ctx.renewed(STEP), request.clone()).await {
                 match error.retry {
                     RetryClass::Never => {
                         if error.code != ErrorCode::LeaseEnded {
-                            tracing::warn!(%error, "a file that was not written to its end cannot be closed");
+                            tracing::warn!(
+                                %error,
+                                "failed to close the file of a dropped writer; it stays open until its lease expires"
+                            );
                         }
                         break;
                     }
@@ -90,7 +110,10 @@ impl Drop for FileWriter {
     }
 }
 
-/// A bucket for the bytes of a file in it, which may be kept in another way than those of new ones. Such a file gets no inline bytes: the OM may have too few copies for it.
+/// Returns the bucket properties with which to append to a file that has its own `replication`.
+///
+/// If that differs from the bucket's replication, inline data is disabled, because the OM may have too few members to
+/// provide the same redundancy.
 pub fn kept_as(bucket: om::BucketInfo, kept: Option<Replication>) -> om::BucketInfo {
     match kept.map(|kept| kept.to_string()) {
         Some(replication) if replication != bucket.replication => {
@@ -101,24 +124,27 @@ pub fn kept_as(bucket: om::BucketInfo, kept: Option<Replication>) -> om::BucketI
 }
 
 impl Client {
-    /// Opens a file to write to it, as `request` says; whose it is to be written to by is this client.
+    /// Opens a file as `request` specifies and returns a writer for it. This client holds and renews the file's lease.
     ///
     /// # Errors
-    /// `KeyAlreadyExists` or `KeyNotFound`, as the mode asks; `LeaseHeld`: somebody else appends to it.
+    /// - `KeyAlreadyExists` if the mode is create and the path exists.
+    /// - `KeyNotFound` if the mode is append and the file does not exist.
+    /// - `LeaseHeld` if another writer has the file open.
     pub async fn file_writer(
         &self,
         ctx: &CallContext,
         bucket: om::BucketInfo,
         request: om::OpenFile,
     ) -> Result<FileWriter, Error> {
-        // cancel-safe: each writer has a name of its own, so nobody renews a lease whose answer never came, and it expires.
+        // cancel-safe: each writer has a unique holder name. If the response is never received, the lease is not
+        // renewed and expires.
         let holder = format!("client-{}-{:016x}", self.inner.om.client_id(), self.inner.env.rng.next_u64());
         let stop = CancellationToken::new();
         let renewal = stop.clone().drop_guard();
         tokio::spawn(renew(Arc::downgrade(&self.inner), holder.clone(), stop));
         let request = om::OpenFile { bucket: bucket.address.clone(), holder, ..request };
         let opened = self.open_file(ctx, request).await?;
-        let info = opened.info.ok_or_else(|| Error::internal("an opened file is not described"))?;
+        let info = opened.info.ok_or_else(|| Error::internal("the OM's response to OpenFile has no key info"))?;
         let synced = if opened.inline.is_empty() { info.length } else { 0 };
         let kept = (!info.replication.is_empty()).then(|| info.replication.parse()).transpose()?;
         let mut writer = self.leased_writer(ctx, kept_as(bucket, kept), info.lease, synced);
@@ -126,7 +152,8 @@ impl Client {
         Ok(writer)
     }
 
-    /// Goes on with a file of `length` bytes, none of them inline, that somebody has open who renews its lease.
+    /// Returns a writer that appends to an open file whose `lease` another client holds and renews. The file must have
+    /// `length` bytes, none of them inline.
     pub fn leased_writer(&self, ctx: &CallContext, bucket: om::BucketInfo, lease: u64, length: u64) -> FileWriter {
         FileWriter {
             client: self.clone(),
@@ -148,12 +175,12 @@ impl Client {
 }
 
 impl FileWriter {
-    /// Bytes that the file has, without those of this writer that were not synced yet.
+    /// Returns the length of the file, excluding data that was written but not yet synced.
     pub fn length(&self) -> u64 {
         self.synced + self.inline.len() as u64
     }
 
-    /// Returns whether [`FileWriter::await_placement`] might wait, because a request for blocks was refused.
+    /// Returns whether [`FileWriter::await_placement`] might wait, because a request for blocks has failed.
     pub fn may_wait(&self) -> bool {
         self.client.inner.leases.has_refusal()
     }
@@ -161,30 +188,31 @@ impl FileWriter {
     /// Waits like [`Client::await_placement`] for a stream of unknown length.
     ///
     /// # Errors
-    /// Those of [`Client::await_placement`].
+    /// The same as [`Client::await_placement`].
     pub async fn await_placement(&mut self) -> Result<(), Error> {
         self.client.await_placement(&self.ctx.renewed(STEP), &self.bucket, None).await
     }
 
-    /// Names the file while it is written to, whatever its path is; 0 once it is closed.
+    /// Returns the id of the file lease, which identifies the open file even after a rename. It is 0 once the file is
+    /// closed.
     pub fn lease(&self) -> u64 {
         self.lease
     }
 
-    /// Has its syncs refused once the file is resumed in a later epoch ([`Client::resume_file`]).
+    /// Sets the writer's epoch. The OM rejects its syncs once [`Client::resume_file`] is called with a later epoch.
     pub fn set_epoch(&mut self, epoch: u64) {
         self.epoch = epoch;
     }
 
-    /// Has what is written from now on take the place of what the file has, at the next sync. To be called before the first byte.
+    /// Makes the next sync replace the file's contents instead of appending to them. Call this before the first write.
     pub fn begin_anew(&mut self) {
         (self.anew, self.synced, self.inline) = (true, 0, Bytes::new());
     }
 
-    /// Takes bytes, which nobody else reads yet.
+    /// Appends bytes. They become visible to readers at the next sync or close.
     ///
     /// # Errors
-    /// As [`KeyWriter::write`]. After an error every further call gives it again.
+    /// The same as [`KeyWriter::write`]. After an error, every further call returns the same error.
     pub async fn write(&mut self, bytes: Bytes) -> Result<(), Error> {
         self.check()?;
         self.begin();
@@ -192,10 +220,10 @@ impl FileWriter {
         self.end(outcome)
     }
 
-    /// See [`KeyWriter::set_narrow`].
+    /// Switches between low memory use and high throughput, like [`KeyWriter::set_narrow`].
     ///
     /// # Errors
-    /// As [`FileWriter::write`].
+    /// The same as [`FileWriter::write`].
     pub async fn set_narrow(&mut self, is_narrow: bool) -> Result<(), Error> {
         self.is_narrow = is_narrow;
         match &mut self.writer {
@@ -224,10 +252,11 @@ impl FileWriter {
         Ok(())
     }
 
-    /// Makes everything written so far durable, and everybody's (HDFS `hsync`).
+    /// Makes all data written so far durable and visible to readers, like HDFS `hsync`.
     ///
     /// # Errors
-    /// `LeaseEnded`, `KeyNotFound`: the file was closed for us, replaced or deleted; what was synced before is as it was.
+    /// `LeaseEnded` or `KeyNotFound` if another client closed, replaced or deleted the file. The failed sync does not
+    /// affect data that was synced earlier.
     pub async fn sync(&mut self) -> Result<(), Error> {
         self.check()?;
         let Some(writer) = self.writer.take() else { return Ok(()) };
@@ -236,9 +265,9 @@ impl FileWriter {
         self.end(outcome)
     }
 
-    /// Ends a block, which may take the place of small ones before it.
+    /// Finishes and commits the current block, which may replace small blocks at the end of the file.
     async fn sync_block(&mut self, mut writer: KeyWriter) -> Result<(), Error> {
-        // Where inline bytes came first they are in this block, and nothing is known of them here.
+        // The first block may start with former inline bytes, which the tail has not recorded.
         let is_first = self.synced == 0;
         let merge = if is_first { None } else { self.tail.plan() };
         if let Some(merge) = merge {
@@ -275,10 +304,11 @@ impl FileWriter {
         writer.finish().await
     }
 
-    /// The same, and gives the lease back. A small file that was never synced takes no block.
+    /// Syncs the remaining data and closes the file, which releases its lease. A small file that was never synced can
+    /// be stored inline.
     ///
     /// # Errors
-    /// As [`FileWriter::sync`].
+    /// The same as [`FileWriter::sync`].
     pub async fn close(mut self) -> Result<(), Error> {
         self.check()?;
         let written = match self.writer.take() {
@@ -294,16 +324,17 @@ impl FileWriter {
         self.commit(written, true, None).await
     }
 
-    /// The same, as the end of the concat of this name.
+    /// Closes the file as the last step of the concat with the given `id`.
     ///
     /// # Errors
-    /// `PreconditionFailed`, and nothing is added, where the file's latest concat had that name.
+    /// `PreconditionFailed` if the file's latest concat had the same id. Nothing is appended in that case.
     pub(crate) async fn close_concat(mut self, name: u64) -> Result<(), Error> {
         self.concat = name;
         self.close().await
     }
 
-    /// `instead` of so many of the file's last blocks, with so many bytes.
+    /// Commits `written` to the file. `replaced_tail` is the number and total length of the last blocks that it
+    /// replaces.
     async fn commit(
         &mut self,
         written: Option<Written>,
@@ -342,9 +373,9 @@ impl FileWriter {
         self.failure.clone().map_or(Ok(()), Err)
     }
 
-    /// Whoever drops a call in the middle has lost bytes: nothing may follow them.
+    /// Marks the writer as failed until `end_call` runs. A cancelled call has lost bytes, so no more may be appended.
     fn begin(&mut self) {
-        self.failure = Some(Error::internal("an earlier call was interrupted; the writer is of no use"));
+        self.failure = Some(Error::internal("the writer is unusable because an earlier call was cancelled"));
     }
 
     fn end(&mut self, outcome: Result<(), Error>) -> Result<(), Error> {

@@ -1,4 +1,4 @@
-//! The answers of a block's replicas: all of them, or those that come within a bound of the ones that are needed.
+//! Collects the responses of a block's replicas, and times out replicas that lag far behind the others.
 
 use std::future::Future;
 use std::time::Duration;
@@ -8,18 +8,20 @@ use futures::stream::FuturesUnordered;
 use ozone_common::{Error, ErrorCode};
 use tokio::time::{Instant, timeout_at};
 
-/// What replicas answered, by their index.
+/// The successful and failed responses, each with the index of its replica.
 pub(crate) struct Gathered<T> {
     pub done: Vec<(usize, T)>,
     pub failed: Vec<(usize, Error)>,
 }
 
-/// Waits for all `calls`. Once `needed` of them succeeded, the others have `late`; what is missing then, or at `deadline`, failed.
+/// Waits for all `calls`. Once `needed` of them have succeeded, the others get at most `lag_max` more. A call that is
+/// still pending then, or at `deadline`, counts as failed.
 ///
-/// Where another container can be tried instead, one is needed to know that the others are slow. Bytes that are nowhere else need as
-/// many as the block must have: disks that stand still for a while, all at once, are to be waited for.
+/// If the caller can retry in another container, `needed` is 1, because one success shows that the others are slow. If
+/// the data exists nowhere else, `needed` is the block's minimum number of replicas, so that the writer waits when
+/// several disks stall at once.
 ///
-/// cancel-safe: dropping it drops the calls.
+/// cancel-safe: dropping the future drops the calls.
 pub(crate) async fn gather<T, F>(
     calls: Vec<(usize, F)>,
     needed: usize,
@@ -48,7 +50,11 @@ where
             Err(error) => gathered.failed.push((index, error)),
         }
     }
-    let why = if gathered.done.len() < needed { "no answer in time" } else { "much later than the other replicas" };
+    let why = if gathered.done.len() < needed {
+        "timed out waiting for the replica"
+    } else {
+        "timed out: the replica lags far behind the others"
+    };
     gathered.failed.extend(missing.into_iter().map(|index| (index, Error::new(ErrorCode::DeadlineExceeded, why))));
     gathered
 }
@@ -79,7 +85,7 @@ mod tests {
             [(2, ErrorCode::DeadlineExceeded)]
         );
         let got = gather(vec![(0, call(1, true)), (1, call(300, true)), (2, call(9000, true))], 2, late, far).await;
-        assert_eq!((got.done.len(), got.failed.len()), (2, 1), "a needed one is never late");
+        assert_eq!((got.done.len(), got.failed.len()), (2, 1), "the lag limit does not apply to a needed call");
         let got = gather(vec![(0, call(1, false)), (1, call(200, true))], 1, late, far).await;
         assert_eq!((got.done.len(), got.failed.len()), (1, 1), "a failure starts no timer");
         let got = gather(vec![(0, call(5000, true))], 1, late, Instant::now() + late).await;

@@ -1,7 +1,8 @@
-//! A key's or part's bytes, from the first write to what the caller commits.
+//! Writes the data of a key or part, up to the point at which the caller can commit it.
 //!
-//! Memory of one writer: up to 1 MiB buffered, then one chunk being filled and two windows of chunks in flight (a block
-//! that is being finished and the next one). A narrow writer ([`KeyWriter::set_narrow`]) holds 128 KiB.
+//! A writer first buffers up to 1 MiB. After that it holds one chunk that is being filled and two windows of chunks in
+//! flight: one for the block that is being finished and one for the next. A narrow writer ([`KeyWriter::set_narrow`])
+//! holds 128 KiB.
 
 use std::time::Duration;
 
@@ -25,31 +26,34 @@ use crate::context::CallContext;
 use crate::lease::GrantHold;
 use crate::read::copy;
 
-/// Bytes that a narrow writer buffers. Every stripe size is a multiple of this.
+/// Number of bytes that a narrow writer buffers. Every stripe size is a multiple of this.
 const CHUNK_NARROW: usize = 128 << 10;
 /// A narrow writer extends or ends a block that has not grown for this long. A datanode whose container is closing
 /// discards an open block after 90 s without growth.
 const BLOCK_IDLE_MAX: Duration = Duration::from_secs(20);
 
-/// What was written, for the commit.
+/// The result of [`KeyWriter::finish`]: data that is ready to be committed.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Written {
-    /// Bytes.
+    /// Total length in bytes.
     pub length: u64,
-    /// Where they are, in order.
+    /// The blocks that contain the data, in order.
     pub blocks: Vec<Block>,
-    /// The grants that the blocks come from.
+    /// The ids of the grants that the blocks belong to.
     pub grants: Vec<u64>,
-    /// The bytes themselves, where they travel in the commit; there are no blocks then.
+    /// The data itself, if it is small enough to be stored inline in the commit. `blocks` is then empty.
     pub inline: Option<Bytes>,
     /// CRC32C of all bytes.
     pub crc32c: u32,
-    /// To be kept until the commit is answered: without it the grants may end before.
+    /// Keeps the grants alive. Keep it until the commit returns, or the blocks may be freed first.
     pub hold: Hold,
 }
 
 impl Written {
-    /// `request`, which says the rest, with these bytes; the hold is to be kept until it is answered.
+    /// Fills in the data fields of `request`, in which the caller has set the bucket, key and metadata.
+    ///
+    /// Keep the returned [`Hold`] until [`Client::commit_key`] returns. Bind it to a name such as `_hold`, because `_`
+    /// drops it immediately.
     pub fn into_commit(self, request: om::CommitKey) -> (om::CommitKey, Hold) {
         let Self { length, blocks, grants, inline, crc32c, hold } = self;
         let inline_crc32c = inline.is_some().then_some(crc32c);
@@ -58,7 +62,7 @@ impl Written {
     }
 }
 
-/// Keeps the grants of written blocks from ending.
+/// Keeps the grants of uncommitted blocks alive until it is dropped.
 #[derive(Default)]
 pub struct Hold(Vec<GrantHold>);
 
@@ -69,7 +73,7 @@ impl Clone for Hold {
 }
 
 impl PartialEq for Hold {
-    /// What was written is the same whoever holds its grants.
+    /// Always returns `true`, so that holds do not affect the comparison of [`Written`] values.
     fn eq(&self, _: &Self) -> bool {
         true
     }
@@ -81,7 +85,7 @@ impl std::fmt::Debug for Hold {
     }
 }
 
-/// A block of chunks.
+/// An open block that is written in chunks.
 enum LargeBlock {
     Copies(BlockWriter),
     Shards(ShardWriter),
@@ -114,7 +118,7 @@ impl LargeBlock {
         }
     }
 
-    /// In a task of its own: it goes on while the writer waits for bytes.
+    /// Finishes the block in a separate task, which makes progress while the writer waits for more data.
     fn finish(self) -> Finishing {
         AbortOnDropHandle::new(match self {
             Self::Copies(block) => tokio::spawn(block.finish()),
@@ -125,7 +129,10 @@ impl LargeBlock {
 
 type Finishing = AbortOnDropHandle<Result<Option<(Block, GrantHold)>, Error>>;
 
-/// Writes one key or part. Dropped before [`KeyWriter::finish`], nothing becomes visible and its blocks are freed.
+/// Writes the data of one key or multipart upload part. Created by [`Client::writer`].
+///
+/// The data becomes visible only when the result of [`KeyWriter::finish`] is committed. If the writer is dropped before
+/// that, its blocks are freed.
 pub struct KeyWriter {
     client: Client,
     ctx: CallContext,
@@ -133,12 +140,12 @@ pub struct KeyWriter {
     durability: Durability,
     inline_max: usize,
     length: u64,
-    /// The first bytes, until it is clear that they are too many for one frame.
+    /// The first bytes, which are buffered until they exceed the size of one frame.
     pieces: Payload,
     streaming: bool,
     chunk: Payload,
     block: Option<LargeBlock>,
-    /// Bytes of `block`, and when it last grew.
+    /// The length of `block`, and the time of its last append.
     block_length: u64,
     grown_at: Option<Instant>,
     is_narrow: bool,
@@ -148,19 +155,44 @@ pub struct KeyWriter {
     blocks: Vec<Block>,
     holds: Vec<GrantHold>,
     failure: Option<Error>,
-    /// Set while a write runs: one that was dropped in the middle has lost bytes.
+    /// Set while a write runs. If it is still set at the next call, that write was cancelled and has lost bytes.
     busy: bool,
 }
 
 impl Client {
-    /// Begins to write a key or part of `bucket`. With a `size_hint` above 1 MiB its first chunk is on the way before the
-    /// last of that 1 MiB has come.
+    /// Creates a writer for a key or part in `bucket`, whose properties come from [`Client::info_bucket`].
+    ///
+    /// `size_hint` is the expected length, if known. If it exceeds 1 MiB, the writer starts to stream immediately
+    /// instead of buffering the first 1 MiB. The hint need not be exact.
     ///
     /// # Errors
-    /// `InvalidArgument` where the bucket's replication or durability is not known to this build.
+    /// `InvalidArgument` if this client does not support the bucket's replication or durability.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use ozone_client::{CallContext, Client, proto::om::v1 as om};
+    /// # use ozone_common::Error;
+    /// # async fn example(client: &Client, ctx: &CallContext, address: om::BucketAddress) -> Result<(), Error> {
+    /// let bucket = client.info_bucket(ctx, om::InfoBucket { address: Some(address.clone()) }).await?;
+    /// let mut writer = client.writer(ctx, &bucket, Some(64 << 20))?;
+    /// for _ in 0..64 {
+    ///     writer.write(vec![0_u8; 1 << 20].into()).await?;
+    /// }
+    ///
+    /// // The upload may have outlasted the original deadline.
+    /// let ctx = ctx.renewed(Duration::from_secs(30));
+    /// writer.renew(&ctx);
+    /// let written = writer.finish().await?;
+    ///
+    /// let request = om::CommitKey { bucket: Some(address), key: "zeros".into(), ..Default::default() };
+    /// let (request, _hold) = written.into_commit(request);
+    /// client.commit_key(&ctx, request).await?;
+    /// # Ok(()) }
+    /// ```
     pub fn writer(&self, ctx: &CallContext, bucket: &BucketInfo, size_hint: Option<u64>) -> Result<KeyWriter, Error> {
         let durability = Durability::try_from(bucket.durability)
-            .map_err(|_| Error::invalid(format!("durability {} is not known", bucket.durability)))?;
+            .map_err(|_| Error::invalid(format!("the bucket has an unknown durability: {}", bucket.durability)))?;
         Ok(KeyWriter {
             client: self.clone(),
             ctx: ctx.clone(),
@@ -186,13 +218,16 @@ impl Client {
 }
 
 impl KeyWriter {
-    /// Takes bytes. Waits while the datanodes take what came before.
+    /// Appends bytes. Waits if the datanodes have not yet accepted enough of the earlier data.
     ///
-    /// Not cancel-safe: dropped in the middle, bytes may be lost, and every further call says so.
+    /// Not cancel-safe: if the future is dropped, bytes may be lost, so every further call fails.
     ///
     /// # Errors
-    /// `TooLarge` beyond 5 TiB; `Unavailable` where too few replicas are left; else what the OM or datanodes say. After an
-    /// error every further call gives it again.
+    /// - `TooLarge` if the total length exceeds 5 TiB.
+    /// - `Unavailable` if too few replicas are left.
+    /// - Any other error of the OM or a datanode.
+    ///
+    /// After an error, every further call returns the same error.
     pub async fn write(&mut self, bytes: Bytes) -> Result<(), Error> {
         self.check()?;
         self.busy = true;
@@ -200,13 +235,15 @@ impl KeyWriter {
         self.conclude(outcome)
     }
 
-    /// Switches between a narrow writer, which holds little memory while its bytes arrive slowly, and one that is built
-    /// for throughput. Calling it every few seconds while no bytes arrive lets a narrow writer pause for any time.
+    /// Switches between a narrow writer, which uses little memory while data arrives slowly, and a wide writer, which
+    /// is optimized for throughput.
+    ///
+    /// A narrow writer can pause indefinitely if this is called every few seconds while no data arrives.
     ///
     /// Not cancel-safe, like [`KeyWriter::write`].
     ///
     /// # Errors
-    /// As [`KeyWriter::write`].
+    /// The same as [`KeyWriter::write`].
     pub async fn set_narrow(&mut self, is_narrow: bool) -> Result<(), Error> {
         if !is_narrow && !self.is_narrow {
             return Ok(());
@@ -226,7 +263,7 @@ impl KeyWriter {
         }
     }
 
-    /// Sends what is buffered beyond a narrow chunk.
+    /// Sends the buffered data that exceeds one narrow chunk.
     async fn shrink(&mut self) -> Result<(), Error> {
         self.end_partial_stripe().await?;
         self.streaming |= self.length > CHUNK_NARROW as u64;
@@ -235,7 +272,7 @@ impl KeyWriter {
         for piece in buffered {
             if self.streaming { self.feed_narrow(piece).await? } else { self.pieces.push(piece) }
         }
-        // A copy of payload: what is left must not keep the large buffers alive that it arrived in.
+        // A copy of payload: the remaining bytes must not keep alive the large buffers that they arrived in.
         for left in [&mut self.pieces, &mut self.chunk] {
             *left = Bytes::from(left.slices().collect::<Vec<_>>().concat()).into();
         }
@@ -280,22 +317,23 @@ impl KeyWriter {
     fn check(&self) -> Result<(), Error> {
         match &self.failure {
             Some(failure) => Err(failure.clone()),
-            None if self.busy => Err(Error::internal("an earlier write was interrupted; the writer is of no use")),
+            None if self.busy => Err(Error::internal("the writer is unusable because an earlier write was cancelled")),
             None => Ok(()),
         }
     }
 
-    /// Goes on with the deadline of another context: for a caller to whom the bytes came more slowly than the first one allowed.
+    /// Replaces the writer's context, and so its deadline. Call this before [`KeyWriter::finish`] if the data may have
+    /// taken longer to arrive than the original deadline allowed.
     pub fn renew(&mut self, ctx: &CallContext) {
         self.ctx = ctx.clone();
     }
 
-    /// Has the bytes in blocks, however few they are.
+    /// Disables inline storage, so that even a small value is written to blocks.
     pub fn use_blocks(&mut self) {
         self.inline_max = 0;
     }
 
-    /// Bytes taken so far.
+    /// Returns the number of bytes written so far.
     pub fn length(&self) -> u64 {
         self.length
     }
@@ -303,12 +341,16 @@ impl KeyWriter {
     async fn take(&mut self, bytes: Bytes) -> Result<(), Error> {
         self.length += bytes.len() as u64;
         if self.length > OBJECT_LENGTH_MAX {
-            return Err(Error::new(ErrorCode::TooLarge, format!("more than {OBJECT_LENGTH_MAX} bytes")));
+            return Err(Error::new(
+                ErrorCode::TooLarge,
+                format!("the object exceeds the maximum of {OBJECT_LENGTH_MAX} bytes"),
+            ));
         }
         if self.streaming {
             return self.feed(bytes).await;
         }
-        // One piece stays as it is; where there are more, small ones are copied together: they may come byte by byte.
+        // Keep a single buffer without copying it. Coalesce further small buffers, because data may arrive byte by
+        // byte.
         match self.pieces.is_empty() {
             true => self.pieces = bytes.into(),
             false => self.pieces.push(bytes),
@@ -326,7 +368,7 @@ impl KeyWriter {
         if self.is_narrow { Box::pin(self.feed_narrow(bytes)).await } else { self.feed_wide(bytes).await }
     }
 
-    /// Cuts bytes into narrow chunks.
+    /// Splits bytes into narrow chunks and sends the full ones.
     async fn feed_narrow(&mut self, mut bytes: Bytes) -> Result<(), Error> {
         let size = self.client.inner.tuning.chunk_size.as_usize().min(CHUNK_NARROW);
         while !bytes.is_empty() {
@@ -365,7 +407,7 @@ impl KeyWriter {
         Ok(())
     }
 
-    /// Reads the staged bytes back and writes them, and then the buffered ones, in chunks of the usual size.
+    /// Reads back the staged bytes and writes them, followed by the buffered bytes, in chunks of the normal size.
     async fn unstage(&mut self) -> Result<(), Error> {
         if self.staging.length() == 0 {
             return Ok(());
@@ -382,7 +424,7 @@ impl KeyWriter {
         Ok(())
     }
 
-    /// Cuts bytes into chunks.
+    /// Splits bytes into chunks of the normal size and sends the full ones.
     async fn feed_wide(&mut self, mut bytes: Bytes) -> Result<(), Error> {
         let size = self.client.inner.tuning.chunk_size.as_usize();
         while !bytes.is_empty() {
@@ -425,7 +467,8 @@ impl KeyWriter {
         }
     }
 
-    /// Lets a block finish while the next one is written; at most one at a time.
+    /// Starts to finish a block in the background. It waits for the previous block first, so only one finishes at a
+    /// time.
     async fn end(&mut self, block: LargeBlock) -> Result<(), Error> {
         self.settle().await?;
         self.finishing = Some(block.finish());
@@ -435,7 +478,9 @@ impl KeyWriter {
     /// Waits for the block that is being finished.
     async fn settle(&mut self) -> Result<(), Error> {
         if let Some(finishing) = self.finishing.take() {
-            let outcome = finishing.await.map_err(|error| Error::internal(format!("finishing a block: {error}")))?;
+            let outcome = finishing
+                .await
+                .map_err(|error| Error::internal(format!("the task that finishes a block failed: {error}")))?;
             self.keep(outcome?);
         }
         Ok(())
@@ -450,15 +495,15 @@ impl KeyWriter {
         }
     }
 
-    /// A stream lasts as long as its caller keeps it going; each step is bounded.
+    /// Returns a context with the timeout of one step. The stream as a whole has no time limit.
     fn step(&self) -> CallContext {
         self.ctx.renewed(self.client.inner.tuning.step_timeout.duration())
     }
 
-    /// Makes everything durable on the datanodes, as the bucket asks for, and says what to commit.
+    /// Writes the remaining data, waits until all of it has the bucket's durability, and returns the result to commit.
     ///
     /// # Errors
-    /// As [`KeyWriter::write`].
+    /// The same as [`KeyWriter::write`].
     pub async fn finish(mut self) -> Result<Written, Error> {
         self.check()?;
         let mut written = Written { length: self.length, ..Written::default() };
@@ -471,7 +516,7 @@ impl KeyWriter {
             Box::pin(self.unstage()).await?;
         }
         if !self.streaming || self.length <= SMALL_BLOCK_MAX as u64 && self.block.is_none() && self.blocks.is_empty() {
-            // A hint may have promised more than came.
+            // The data may be shorter than the size hint, so a streaming writer can still end up with a small value.
             let bytes = match self.streaming {
                 true => std::mem::take(&mut self.chunk).into_bytes(),
                 false => std::mem::take(&mut self.pieces).into_bytes(),
@@ -486,7 +531,7 @@ impl KeyWriter {
                 let (block, hold) =
                     small::put(&self.client, &ctx, self.replication.small(), self.durability, bytes).await?;
                 self.keep(Some((block, hold)));
-                return Ok(self.written(written));
+                return Ok(self.complete_written(written));
             }
             self.chunk = bytes.into();
         }
@@ -504,10 +549,10 @@ impl KeyWriter {
         }
         drop(permit);
         self.end_block().await?;
-        Ok(self.written(written))
+        Ok(self.complete_written(written))
     }
 
-    fn written(&mut self, mut written: Written) -> Written {
+    fn complete_written(&mut self, mut written: Written) -> Written {
         written.blocks = std::mem::take(&mut self.blocks);
         written.grants = self.holds.iter().map(GrantHold::id).collect();
         written.hold = Hold(std::mem::take(&mut self.holds));

@@ -1,14 +1,17 @@
-//! Writing: bytes to blocks on all their replicas. Nothing is visible until the caller commits what [`KeyWriter::finish`] gave; a [`FileWriter`] does that itself,
-//! as often as it is told.
+//! The write path, which stores data as blocks on datanodes. Start with [`Client::writer`].
+//!
+//! Data is not visible until the caller commits the result of [`KeyWriter::finish`]. A [`FileWriter`] commits by
+//! itself, on every sync and on close.
 //!
 //! ```text
-//!   write ──▶ buffer ─┬─ finish: at most inline_max ──▶ in the commit itself
-//!                     ├─ finish: at most 1 MiB ──▶ one frame to each replica (small)
-//!                     ├─ more ──▶ chunks to all replicas in parallel, block after block (block_writer)
-//!                     └─ more, erasure-coded ──▶ cells to one shard after the other, and parity (shard_writer)
+//!   write ──▶ buffer ─┬─ finish, at most inline_max ──▶ stored inline in the commit
+//!                     ├─ finish, at most 1 MiB ──▶ one frame to each replica (small)
+//!                     ├─ larger ──▶ chunks to all replicas in parallel, block by block (block_writer)
+//!                     └─ larger, erasure-coded ──▶ cells to each shard in turn, plus parity (shard_writer)
 //! ```
-//! Promise: a block is given to the caller only when every datanode of its container's membership, as recorded under the
-//! block's epoch, has acknowledged it as the bucket's durability says, and these are at least `min_replicas`.
+//!
+//! Guarantee: a writer returns a block only after every member datanode of its container, as of the block's epoch, has
+//! acknowledged the block with the bucket's durability. There are at least `min_replicas` such members.
 
 mod attempts;
 mod block_writer;
@@ -31,16 +34,17 @@ use ozone_rpc::data::Target;
 use crate::client::Client;
 use crate::lease::BlockLease;
 
-/// What a replica's failure says.
+/// The cause of a replica's failure, which decides how the writer reacts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Blame {
-    /// The datanode: avoid it for a while.
+    /// The datanode is faulty. Exclude it for a while.
     Node,
-    /// The container or its ids: closed, sealed by someone, tokens that ended. Use another.
+    /// The container or its block ids are unusable, for example because it was closed, its epoch changed or a token
+    /// expired. Use another container.
     Container,
-    /// Nobody: it is busy.
+    /// The datanode is only busy. Retry later.
     Later,
-    /// Us: no replica would answer otherwise.
+    /// The request itself is invalid, so every replica would reject it.
     Caller,
 }
 
@@ -59,8 +63,9 @@ fn blame(error: &Error) -> Blame {
 }
 
 impl Client {
-    /// Draws the conclusions of failures of a block's replicas. The error to give up with, where there is no point in
-    /// another attempt.
+    /// Excludes datanodes and discards block ids according to the failures of a block's replicas.
+    ///
+    /// Returns an error if another attempt cannot succeed.
     fn note_failures(&self, lease: &BlockLease, failed: &[(usize, Error)]) -> Result<(), Error> {
         for (index, error) in failed {
             match blame(error) {
@@ -69,7 +74,7 @@ impl Client {
                         self.avoid(target, error);
                     }
                     if lease.forced {
-                        // It was used for want of better ones, which there may be by now.
+                        // The container was used only for lack of alternatives, and there may be some by now.
                         self.inner.leases.forget(lease.block.container());
                     }
                 }
@@ -83,7 +88,7 @@ impl Client {
             && lease.forced
             && lease.replicas.len() < lease.min_replicas + full.count()
         {
-            // No other datanodes were to be had. It takes somebody's hand.
+            // No other datanodes were available, so an operator must free or add disk space.
             return Err(error.clone().with_retry(RetryClass::Never));
         }
         Ok(())
@@ -91,7 +96,10 @@ impl Client {
 
     fn avoid(&self, target: &Target, error: &Error) {
         if !self.inner.excluded.contains(target.datanode) {
-            tracing::warn!(datanode = %target.datanode, error = %error, "writers avoid a datanode for a while");
+            tracing::warn!(
+                datanode = %target.datanode, host = &*target.host, error = %error,
+                "a write to a datanode failed; excluding it temporarily"
+            );
         }
         self.inner.excluded.add_failed(target, error.code == ErrorCode::Unavailable);
     }

@@ -1,17 +1,18 @@
-//! A large block of an erasure-coded container: its cells to one datanode after the other, and parity once a stripe is full.
+//! Writes a large erasure-coded block. Cells go to the data shards in turn, and parity follows each full stripe.
 //!
 //! ```text
-//!   open on all ── cell ─▶ its shard ── … ── stripe full: parity ─▶ its shards ── … ── trailer and finish on all ──▶ Block
-//!                    │ a shard fails or is late: no byte more
+//!   open on all ── cell ─▶ its shard ── … ── stripe full: parity ─▶ parity shards ── … ── trailer, finish ──▶ Block
+//!                    │ a shard fails or is slow: stop accepting data
 //!                    ▼
-//!   finish on the others ── read back, from as many as the code needs ──▶ all of it again in another container
+//!   finish on the survivors ── read the block back from them ──▶ rewrite it in another container
 //! ```
-//! A block is committed with all its shards or not at all; so none starts its life with less to lose than the code promises.
 //!
-//! While too few datanodes are up for shards, the block is written as `p + 1` full copies under the same rule
-//! (docs/internals/decisions/0011-degraded-writes.md). Each `Shard` is then a copy.
+//! A block is committed with all its shards or not at all, so every new block has the full redundancy of its code.
 //!
-//! Memory: parity of one stripe, and what is on its way: each datanode's window at most.
+//! While too few datanodes are up for all shards, the block is written as `p + 1` full replicas under the same rule
+//! (docs/internals/decisions/0011-degraded-writes.md). Each `Shard` is then a replica.
+//!
+//! Memory: the parity of one stripe, plus at most one window of data in flight per datanode.
 
 use std::sync::Arc;
 
@@ -39,17 +40,17 @@ use crate::lease::{BlockLease, GrantHold};
 use crate::placement::is_outage;
 use crate::read::{Source, copy, stripe};
 
-/// How often a block is written again in full; beyond, the cluster is in no state to take it.
+/// Maximum number of times that a block is rewritten in another container before the write fails.
 const MOVES_MAX: usize = 4;
 
-/// One shard on its way.
+/// The write state of one shard.
 struct Shard {
-    /// `None` once it failed.
+    /// The connection to the shard's datanode, or `None` once the shard has failed.
     connection: Option<Arc<Connection>>,
-    /// Bytes sent, and their checksum.
+    /// The number of bytes sent, and their checksum.
     sent: u64,
     crc32c: u32,
-    /// The block's last bytes there, where they fill no checksum window: they go with the trailer.
+    /// The shard's last bytes, if they do not fill a checksum window. They are sent with the trailer.
     rest: Payload,
     in_flight: usize,
 }
@@ -60,12 +61,12 @@ struct Answer {
     outcome: Result<(), Error>,
 }
 
-/// A block being written.
+/// Writes one erasure-coded block.
 pub(crate) struct ShardWriter {
     client: Client,
     ctx: CallContext,
     replication: Replication,
-    /// Of it.
+    /// The erasure coding scheme of `replication`.
     scheme: Scheme,
     /// Whether every datanode gets the whole block instead of a shard.
     is_copies: bool,
@@ -82,7 +83,8 @@ pub(crate) struct ShardWriter {
 }
 
 impl ShardWriter {
-    /// Opens a new block on all its datanodes, trying other containers until the context's deadline. `scheme` is that of `replication`.
+    /// Opens a new block on all its datanodes, trying other containers until the context's deadline. `scheme` must be
+    /// the scheme of `replication`.
     pub(crate) async fn open(
         client: &Client,
         ctx: &CallContext,
@@ -96,7 +98,10 @@ impl ShardWriter {
                 let opened = open(client, ctx, replication.small(), durability).await?;
                 static WARNINGS: RateLimit = RateLimit::every_ms(60_000);
                 if let Some(held_back) = WARNINGS.pass() {
-                    tracing::warn!(%error, held_back, "too few datanodes for shards; writing full copies instead");
+                    tracing::warn!(
+                        %error, held_back,
+                        "too few datanodes for erasure coding; writing replicated blocks instead"
+                    );
                 }
                 metrics::counter!("ozone_client_ec_fallback_blocks_total").increment(1);
                 (opened, true)
@@ -129,14 +134,16 @@ impl ShardWriter {
         })
     }
 
-    /// Bytes that the block may still take: whole stripes, so that parity is not made of few cells.
+    /// Returns the number of bytes that still fit in the block. The block ends at a stripe boundary, so that no parity
+    /// is spent on a partial stripe.
     pub(crate) fn room(&self) -> u64 {
         let most = self.lease.max_length.min(self.client.inner.tuning.block_size.get());
         let stripe = self.scheme.stripe_size() as u64;
         (most / stripe * stripe).max(stripe.min(most)).saturating_sub(self.length)
     }
 
-    /// Sends a chunk to the shards that it is for, once their windows have room. One that fills no checksum window is the last.
+    /// Sends a chunk to its shards, once it fits in their windows. A chunk that ends in a partial checksum window must
+    /// be the last one.
     pub(crate) async fn chunk(&mut self, payload: &Payload, crcs: &[u32]) -> Result<Pushed, Error> {
         self.take_answers().await;
         if !self.failed.is_empty() {
@@ -190,7 +197,7 @@ impl ShardWriter {
         }
     }
 
-    /// Sends bytes to a shard, but for those behind its last whole checksum window.
+    /// Sends bytes to a shard, and holds back any partial checksum window at their end.
     async fn send(&mut self, shard: usize, payload: Payload, crcs: &[u32]) {
         let whole = payload.len() / BYTES_PER_CHECKSUM * BYTES_PER_CHECKSUM;
         if whole == payload.len() {
@@ -204,7 +211,7 @@ impl ShardWriter {
         self.shards[shard].rest = rest.into();
     }
 
-    /// Sends what fills checksum windows, or ends the shard.
+    /// Sends a payload that consists of whole checksum windows or ends the shard.
     async fn send_windows(&mut self, shard: usize, payload: Payload, crcs: &[u32]) {
         let length = payload.len();
         while self.shards[shard].in_flight > 0 && self.shards[shard].in_flight + length > self.window {
@@ -236,7 +243,7 @@ impl ShardWriter {
         }
     }
 
-    /// Takes the answers that are there.
+    /// Processes the acknowledgments that have already arrived, without waiting.
     async fn take_answers(&mut self) {
         while let Some(Some(answer)) = futures::FutureExt::now_or_never(self.in_flight.next()) {
             self.settle(answer);
@@ -257,7 +264,8 @@ impl ShardWriter {
         }
     }
 
-    /// Makes the block final on all its shards: where one fails, on those of another container. `None` where it has no bytes.
+    /// Finishes the block on all its shards. If a shard has failed, rewrites the block in another container. Returns
+    /// `None` if the block is empty.
     pub(crate) async fn finish(mut self) -> Result<Option<(Block, GrantHold)>, Error> {
         self.end().await?;
         if self.length == 0 {
@@ -269,7 +277,7 @@ impl ShardWriter {
         Ok(Some((block, whole.lease.hold.share())))
     }
 
-    /// Ends all shards that are left. They may be read then.
+    /// Finishes all surviving shards, which makes them readable.
     async fn end(&mut self) -> Result<(), Error> {
         if self.length == 0 {
             return self.client.note_failures(&self.lease, &self.failed);
@@ -316,12 +324,13 @@ impl ShardWriter {
         }
     }
 
-    /// Returns how many of the shards or copies contain all bytes of the block.
+    /// Returns the number of shards or replicas that are needed to read the whole block.
     fn needed(&self) -> usize {
         if self.is_copies { 1 } else { self.scheme.code().data() }
     }
 
-    /// Has the container take no more blocks, and writers avoid who failed. What it holds can be read for a while longer than the writer's first token said.
+    /// Stops using the container, excludes the failed datanodes and reports the failure to the OM. The OM's response
+    /// has a new token, which allows more time to read the block back.
     async fn give_up_container(&mut self) -> Result<(), Error> {
         self.client.note_failures(&self.lease, &self.failed)?;
         let container = self.lease.block.container();
@@ -336,8 +345,8 @@ impl ShardWriter {
         let ctx = self.step();
         match self.client.report_failed_write(&ctx, report).await {
             Ok(reply) => self.lease.token = reply.seal_token.unwrap_or_else(|| self.lease.token.clone()),
-            // The container closes all the same once its datanode is missed.
-            Err(error) => tracing::debug!(%container, %error, "a lost shard was not taken note of"),
+            // The SCM closes the container anyway once the datanode misses its heartbeats.
+            Err(error) => tracing::debug!(%container, %error, "failed to report a lost shard to the OM"),
         }
         Ok(())
     }
@@ -346,20 +355,20 @@ impl ShardWriter {
         self.ctx.renewed(self.client.inner.tuning.step_timeout.duration())
     }
 
-    /// The same block in another container, out of the shards that are left.
+    /// Rewrites the block in another container from its surviving shards, and returns the new block's writer.
     async fn moved(&mut self) -> Result<Self, Error> {
         let left = self.shards.iter().filter(|shard| shard.connection.is_some()).count();
         let why = self.failed.last().map(|(_, error)| error.to_string()).unwrap_or_default();
         let block = self.lease.block;
         let give_up = |what: String| {
-            let text = format!("block {block}: {what}; the first failure: {why}");
+            let text = format!("failed to write block {block}: {what}; last error: {why}");
             Error::new(ErrorCode::Unavailable, text)
         };
         let needed = self.needed();
         if left < needed {
-            return Err(give_up(format!("{left} of its shards are left, {needed} are needed to write it elsewhere")));
+            return Err(give_up(format!("{left} shards are left, but {needed} are required to rewrite it")));
         }
-        tracing::info!(%block, left, why, "a block lost shards while it was written; it is written again elsewhere");
+        tracing::warn!(%block, left, error = %why, "shards failed during a write; rewriting the block elsewhere");
         metrics::counter!("ozone_client_blocks_moved_total").increment(1);
         self.give_up_container().await?;
         let source = Arc::new(self.source());
@@ -370,10 +379,10 @@ impl ShardWriter {
             }
             copy.give_up_container().await?;
         }
-        Err(give_up(format!("it was written {MOVES_MAX} times elsewhere and lost a shard each time")))
+        Err(give_up(format!("a shard failed in each of {MOVES_MAX} rewrites")))
     }
 
-    /// Writes all of `source` again. Where a shard fails it ends early.
+    /// Copies all of `source` to a new block. Returns early if a shard of the new block fails.
     async fn copy(&mut self, source: &Arc<Source>) -> Result<Self, Error> {
         let mut copy = Self::open(&self.client, &self.step(), self.replication, self.scheme, self.durability).await?;
         let mut at = 0;
@@ -396,12 +405,12 @@ impl ShardWriter {
         Ok(copy)
     }
 
-    /// What was written, for reading.
+    /// Returns a source from which the written block can be read back.
     fn source(&self) -> Source {
         let block =
             Block { id: self.lease.block.get(), epoch: self.lease.epoch, length: self.length, crc32c: self.crc32c };
         let lost = |shard: usize| self.shards[shard].connection.is_none();
-        // Shards keep their positions; lost copies are left out.
+        // Shards keep their positions, but failed replicas are omitted.
         let replicas = self.lease.replicas.iter().enumerate().filter(|(shard, _)| !self.is_copies || !lost(*shard));
         Source {
             block,
@@ -415,7 +424,7 @@ impl ShardWriter {
     }
 }
 
-/// A writer that goes away in the middle tells the datanodes, which hold the block open otherwise.
+/// Abandons an unfinished block, which the datanodes would otherwise keep open.
 impl Drop for ShardWriter {
     fn drop(&mut self) {
         if !self.ended {

@@ -1,4 +1,4 @@
-//! A block that fits one frame: sent to all its replicas at once.
+//! Writes a block that fits in one frame, by sending it to all replicas in parallel.
 
 use bytes::Bytes;
 use ozone_common::Error;
@@ -15,16 +15,18 @@ use crate::client::Client;
 use crate::context::CallContext;
 use crate::lease::{GrantHold, Size};
 
-/// Frames of more than this do not go between small ones.
+/// Blocks of up to this many bytes use the connection for small requests.
 const SMALL_LANE_MAX: usize = 64 << 10;
 
-/// Writes `payload` as one block. Where a replica fails or is late, the whole block is written again in another container:
-/// cheaper than changing the first one's membership, and the id left behind is freed with its grant.
+/// Writes `payload` as one block.
 ///
-/// cancel-safe: dropped, the ids taken are never committed.
+/// If a replica fails or is slow, this rewrites the whole block in another container, which is cheaper than changing
+/// the first container's membership. The abandoned id is freed with its grant.
+///
+/// cancel-safe: if the future is dropped, its ids are never committed.
 ///
 /// # Errors
-/// The last failure, at the context's deadline; at once what no repetition would change.
+/// The last failure at the context's deadline, or immediately if a retry cannot succeed.
 pub(crate) async fn put(
     client: &Client,
     ctx: &CallContext,

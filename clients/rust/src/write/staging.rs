@@ -1,8 +1,8 @@
 //! Keeps the incomplete stripe of a slow erasure-coded write on datanodes instead of in memory.
 //!
-//! Parity takes megabytes from the first cell of a stripe to its last. A narrow writer therefore stores its bytes as
-//! small replicated blocks until it has a stripe, reads them back, and writes the whole stripe at once. The staged
-//! blocks are never committed, so they are freed with their grants.
+//! Computing parity needs megabytes of memory from the first cell of a stripe to its last. A narrow writer therefore
+//! stores its data as small replicated blocks until it has a full stripe, reads them back, and writes the stripe at
+//! once. The staged blocks are never committed, so they are freed with their grants.
 
 use bytes::Bytes;
 use ozone_common::Error;
@@ -23,12 +23,12 @@ pub(super) struct Staging {
 }
 
 impl Staging {
-    /// Returns the staged bytes.
+    /// Returns the number of staged bytes.
     pub fn length(&self) -> u64 {
         self.length
     }
 
-    /// Stores `bytes` behind those that are staged already.
+    /// Stages `bytes` as a new block after the existing ones.
     pub async fn add(
         &mut self,
         client: &Client,
@@ -48,6 +48,6 @@ impl Staging {
         client
             .locate_blocks(ctx, &self.blocks)
             .await
-            .map_err(|error| error.context("locate the staged bytes of a slow upload"))
+            .map_err(|error| error.context("failed to locate the staged blocks of a slow upload"))
     }
 }

@@ -1,52 +1,55 @@
-//! Small blocks at the end of a file that is synced again and again.
+//! Merges the small blocks at the end of a file that is synced frequently.
 //!
-//! Each sync ends a block. A log of a thousand syncs a second would soon have more blocks than anybody can keep, and each sync would have them all written down
-//! again. So every eighth sync writes the bytes of the last seven once more, with its own, as one block that takes their place; every eighth of these does the same with them, and so on up to
-//! [`MERGED_MAX`]. A file has at most seven blocks of each size then, and a byte is written once more for each eightfold growth of its block. (The idea is that of tiered
-//! compaction in log-structured stores.)
+//! Each sync ends a block. A log with a thousand syncs per second would soon have too many blocks, and each sync would
+//! rewrite the whole block list. Every eighth sync therefore rewrites the data of the previous seven, together with its
+//! own, as one block that replaces theirs. Every eighth merged block does the same at the next level, and so on up to
+//! [`MERGED_MAX`].
+//!
+//! A file then has at most seven blocks per level, and a byte is rewritten once for each eightfold growth of its block.
+//! This is the tiered compaction of log-structured stores.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// How many blocks of a size become one of the next.
+/// Number of blocks of one level that are merged into one block of the next level.
 const FAN: usize = 8;
-/// LIMIT: bytes of a block that is made of others, and so of what a writer remembers.
+/// LIMIT: maximum size of a merged block, and so of the data that a writer buffers for merging.
 const MERGED_MAX: usize = 1 << 20;
-/// Bytes that a writer remembers without one of its client's permits for long tails.
+/// Maximum number of bytes that a writer buffers without one of its client's permits for long tails.
 const SHORT_MAX: usize = 64 << 10;
 
 struct Block {
-    /// How often its bytes were written once more.
+    /// Number of times that the block's data has been merged.
     level: u32,
     pieces: Vec<Bytes>,
     length: usize,
 }
 
-/// See the module.
+/// The data of a file's last small blocks, which is buffered so that the blocks can be merged.
 #[derive(Default)]
 pub(super) struct Tail {
     blocks: Vec<Block>,
-    /// What came since the last sync, while it is little.
+    /// The data written since the last sync, as long as it is small enough to merge.
     recent: Vec<Bytes>,
     recent_length: usize,
-    /// Held while more than [`SHORT_MAX`] bytes are remembered.
+    /// Held while more than [`SHORT_MAX`] bytes are buffered.
     permit: Option<OwnedSemaphorePermit>,
 }
 
-/// The blocks whose place the next one takes.
+/// A plan to replace the file's last blocks with the next block.
 pub(super) struct Merge {
-    /// How many they are.
+    /// Number of blocks to replace.
     pub blocks: u32,
-    /// Their bytes,
+    /// Total length of the blocks to replace.
     pub length: u64,
-    /// and all that the next one holds: theirs and what came since.
+    /// The data of the next block: the data of the replaced blocks, followed by the unsynced data.
     pub pieces: Vec<Bytes>,
 }
 
 impl Tail {
-    /// More bytes came.
+    /// Records bytes that were written to the file.
     pub fn add(&mut self, bytes: &Bytes) {
         self.recent_length = self.recent_length.saturating_add(bytes.len());
         if self.recent_length <= MERGED_MAX {
@@ -54,7 +57,7 @@ impl Tail {
         }
     }
 
-    /// Takes a permit if the tail is long, or else forgets its oldest blocks, which then stay as they are.
+    /// Takes a permit if the tail is long. Without a permit, drops the oldest blocks, which are then never merged.
     pub fn fit(&mut self, permits: &Arc<Semaphore>) {
         let mut length = self.blocks.iter().map(|block| block.length).sum::<usize>().saturating_add(self.recent_length);
         if self.recent_length <= MERGED_MAX && length > SHORT_MAX {
@@ -73,7 +76,7 @@ impl Tail {
         }
     }
 
-    /// What the next block takes with it, if anything.
+    /// Returns the merge to perform at the next sync, if any.
     pub fn plan(&self) -> Option<Merge> {
         let (mut count, mut level) = (0, 0);
         while self.blocks.iter().rev().skip(count).take_while(|block| block.level == level).count() >= FAN - 1 {
@@ -89,7 +92,7 @@ impl Tail {
         Some(Merge { blocks: count as u32, length: length as u64, pieces })
     }
 
-    /// What came since the last sync is in a block now, with those that it took along.
+    /// Records that the unsynced data was committed as a block, which replaced the blocks of `merge`.
     pub fn synced(&mut self, merge: Option<Merge>) {
         let (pieces, length) = (std::mem::take(&mut self.recent), std::mem::take(&mut self.recent_length));
         let block = match merge {
@@ -101,7 +104,7 @@ impl Tail {
             None => Block { level: 0, pieces, length },
         };
         self.blocks.push(block);
-        // A block takes all behind it along: those that would be too large then are for good.
+        // Merging a block also merges all later ones. Drop the blocks for which that would exceed `MERGED_MAX`.
         let mut held = 0;
         let is_little = |block: &&Block| {
             held += block.length;
@@ -111,12 +114,12 @@ impl Tail {
         self.blocks.drain(..self.blocks.len() - kept);
     }
 
-    /// The blocks that are there stay: a snapshot shows them.
+    /// Excludes the existing blocks from future merges, because a snapshot refers to them.
     pub fn keep_blocks(&mut self) {
         self.blocks.clear();
     }
 
-    /// Forgets all: the next blocks come behind those that are there.
+    /// Drops all buffered data, so that later blocks are appended without replacing the existing ones.
     pub fn clear(&mut self) {
         *self = Self::default();
     }
@@ -126,7 +129,8 @@ impl Tail {
 mod tests {
     use super::*;
 
-    /// Lengths of a file's blocks after so many syncs of `size` bytes, and how many bytes were written.
+    /// Simulates `syncs` syncs of `size` bytes each. Returns the lengths of the file's blocks and the total bytes
+    /// written.
     fn after(syncs: usize, size: usize) -> (Vec<usize>, usize) {
         let (mut tail, mut blocks, mut written) = (Tail::default(), Vec::new(), 0);
         for n in 0..syncs {
@@ -144,7 +148,10 @@ mod tests {
             blocks.push(length);
             written += length;
             tail.synced(merge);
-            assert!(tail.blocks.iter().map(|block| block.length).sum::<usize>() <= MERGED_MAX, "what is remembered");
+            assert!(
+                tail.blocks.iter().map(|block| block.length).sum::<usize>() <= MERGED_MAX,
+                "the tail exceeds its limit"
+            );
         }
         (blocks, written)
     }
@@ -177,7 +184,7 @@ mod tests {
                 }
                 let (blocks, written) = after(syncs, size);
                 assert_eq!(blocks.iter().sum::<usize>(), syncs * size);
-                // Blocks for good have at least an eighth of the largest size.
+                // A block that is no longer merged has at least an eighth of the maximum size.
                 let most = if size > MERGED_MAX { syncs } else { syncs * size / (MERGED_MAX / FAN / 2) + 7 * 8 };
                 assert!(blocks.len() <= most, "{} blocks after {syncs} syncs of {size}", blocks.len());
                 assert!(written <= 8 * syncs * size, "{written} bytes for {syncs} syncs of {size}");

@@ -1,4 +1,4 @@
-//! Fakes put together, and what must hold of everything written through them.
+//! A test cluster of fakes, and the invariants that every write to it must satisfy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub struct Cluster {
     pub nodes: Vec<Arc<FakeDatanode>>,
     pub om: Arc<FakeOm>,
     pub client: Client,
-    /// How its keys are kept.
+    /// The replication with which [`Cluster::write`] writes.
     pub replication: &'static str,
     _shutdown: tokio_util::sync::DropGuard,
 }
@@ -50,7 +50,7 @@ impl Cluster {
         let secret = ClusterSecret::new(ClusterId::from_bytes([1; 16]), [7; 32]);
         let nodes: Vec<_> = (1..=nodes)
             .map(|number| {
-                // Runtimes cannot be built inside one.
+                // A Tokio runtime cannot be started from within another, so use a separate thread.
                 std::thread::spawn(move || FakeDatanode::start(number, ClusterId::from_bytes([1; 16]))).join().unwrap()
             })
             .collect();
@@ -66,7 +66,7 @@ impl Cluster {
         Self { nodes, om, client, replication: "RATIS/THREE", _shutdown: shutdown.drop_guard() }
     }
 
-    /// Writes `data` in pieces of `piece` bytes and makes it the OM's one key.
+    /// Writes `data` in calls of `write_size` bytes, checks the result, and stores it as the fake OM's only key.
     pub async fn write(&self, data: &[u8], piece: usize) -> Result<Written, ozone_common::Error> {
         let bucket = BucketInfo { replication: self.replication.to_owned(), ..bucket(0) };
         let mut writer = self.client.writer(&ctx(20_000), &bucket, None)?;
@@ -81,7 +81,7 @@ impl Cluster {
         Ok(written)
     }
 
-    /// Every datanode of each block's membership holds the block's bytes under its epoch, and there are enough of them.
+    /// Asserts that each block has enough member datanodes, and that each of them stores the block's data and epoch.
     pub fn check(&self, data: &[u8], written: &Written) {
         assert_eq!(written.length, data.len() as u64);
         let mut at = 0;
@@ -94,21 +94,21 @@ impl Cluster {
             let bytes = &data[at..at + block.length as usize];
             at += bytes.len();
             assert_eq!(block.crc32c, crc32c(bytes), "block {:#x}", block.id);
-            // One that its members had finished before another was given up stays as it is.
+            // A block keeps its older epoch if the survivors had finished it before another replica was dropped.
             assert!(block.epoch <= self.om.epoch(block.id), "block {:#x}", block.id);
             if let Some(scheme) = self.om.replication(block.id).scheme() {
                 self.check_shards(bytes, block, scheme);
                 continue;
             }
             let members = self.om.members(block.id);
-            assert!(members.len() >= 2, "min_replicas");
+            assert!(members.len() >= 2, "the block has fewer than min_replicas members");
             for node in self.nodes.iter().filter(|node| members.contains(&node.address.datanode)) {
                 let held = node.held(block.id).unwrap_or_else(|| panic!("{:#x} is not on {}", block.id, node.id));
                 assert!(held.sealed && held.bytes == bytes, "{:#x} on {}", block.id, node.id);
                 assert_eq!(held.epoch, block.epoch);
             }
             let container = block.id >> ozone_common::id::LOCAL_BITS;
-            assert!(written.grants.contains(&container), "the fake's grants are numbered as their containers");
+            assert!(written.grants.contains(&container), "the fake OM uses the container id as the grant id");
             assert!(crate::fake_om::local(block.id) >= 1);
         }
         assert_eq!(at, data.len());
@@ -117,7 +117,7 @@ impl Cluster {
         }
     }
 
-    /// Every datanode holds the shard of its place, with the same trailer.
+    /// Asserts that each member datanode stores the shard for its position, and that all shards have the same trailer.
     fn check_shards(&self, bytes: &[u8], block: &Block, scheme: Scheme) {
         let layout = Layout::new(scheme, block.length);
         let shards = self.om.members(block.id).into_iter().map(|member| {
@@ -146,18 +146,19 @@ impl Cluster {
         }
     }
 
-    /// Who opened a block that came to nothing is told so: it keeps its container from closing otherwise.
+    /// Waits until every unfinished block is abandoned on the live datanodes. An open block would prevent its container
+    /// from closing.
     pub async fn check_none_is_left_open(&self) {
         let is_left_open = |node: &Arc<FakeDatanode>| {
             let state = node.state.lock();
             let open = state.blocks.iter().any(|(block, held)| !held.sealed && !state.abandoned.contains(block));
             open && node.is_alive()
         };
-        until("all are told", || !self.nodes.iter().any(is_left_open)).await;
+        until("all unfinished blocks are abandoned", || !self.nodes.iter().any(is_left_open)).await;
     }
 
     pub async fn read(&self, range: std::ops::Range<u64>) -> Result<Vec<u8>, ozone_common::Error> {
-        // Half of the time as a gateway does that looks up the range only.
+        // For odd offsets, look up only the requested range, as a gateway does.
         let found = match range.start % 2 {
             0 => self.om.found(),
             _ => self.om.found_in(range.start, range.end - range.start),
@@ -181,7 +182,7 @@ pub fn bucket(inline_max: u32) -> BucketInfo {
     BucketInfo { replication: "RATIS/THREE".to_owned(), inline_max, ..BucketInfo::default() }
 }
 
-/// Bytes that differ from place to place.
+/// Returns deterministic test data that varies with the offset.
 pub fn pattern(length: usize) -> Vec<u8> {
     (0..length).map(|i| (i as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes()[6]).collect()
 }

@@ -1,4 +1,4 @@
-//! Writes while datanodes are down or restarting, and the release of spent grants.
+//! Tests writes while datanodes are down or restarting, and the release of exhausted grants.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use crate::fake_datanode::{FakeDatanode, Fault, On};
 const MIB: usize = 1 << 20;
 const CODED: &str = "EC/rs-3-2-512k";
 
-/// Exclusions never age out here, and no datanode counts as late on a busy machine.
+/// Starts a cluster in which exclusions never expire and no datanode counts as slow on a busy machine.
 async fn start(nodes: u8, replication: &'static str) -> Cluster {
     let (late, exclude_for) = (TimeSpan::secs(5), TimeSpan::secs(600));
     let tuning = Tuning { late_replica: late, late_finish: late, exclude_for, ..tuning() };
@@ -24,7 +24,7 @@ async fn start(nodes: u8, replication: &'static str) -> Cluster {
     cluster
 }
 
-/// Returns once the datanode's port is closed.
+/// Kills a datanode and waits until its port is closed.
 fn kill(node: &FakeDatanode) {
     node.kill();
     while std::net::TcpStream::connect((&*node.address.host, node.address.data_port as u16)).is_ok() {
@@ -37,7 +37,7 @@ fn restart(node: &Arc<FakeDatanode>) {
     std::thread::spawn(move || node.restart()).join().unwrap();
 }
 
-/// Returns the number of datanodes that hold each block: 5 for shards, 3 for copies.
+/// Returns the number of datanodes that store each block: 5 if it is erasure-coded, 3 if it is replicated.
 fn widths(cluster: &Cluster, written: &Written) -> Vec<usize> {
     written.blocks.iter().map(|block| cluster.om.members(block.id).len()).collect()
 }
@@ -59,11 +59,11 @@ async fn spent_grants_are_released_once_no_writer_holds_them() {
         spent.extend(cluster.write(&pattern(100), 100).await.unwrap().grants);
     }
     let is_released = |grant: &u64| cluster.om.state.lock().released.contains(grant);
-    eventually("spent grants are released", async || spent.iter().all(is_released)).await;
+    eventually("exhausted grants are released", async || spent.iter().all(is_released)).await;
     let grant = held.grants[0];
-    assert!(!is_released(&grant), "its block is not committed yet");
+    assert!(!is_released(&grant), "the grant was released before its block was committed");
     drop(held);
-    eventually("the last one is released", async || is_released(&grant)).await;
+    eventually("the last grant is released", async || is_released(&grant)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -106,9 +106,9 @@ async fn shards_fall_back_on_copies_while_a_datanode_is_down() {
     kill(&cluster.nodes[1]);
     assert_eq!(widths(&cluster, &cluster.write(&data, 100_000).await.unwrap()), [3, 3, 3]);
     for lost in [0, 2] {
-        cluster.nodes[lost].fault(On::Read, 0, Fault::Refuse(ErrorCode::BlockNotFound));
+        cluster.nodes[lost].inject_fault(On::Read, 0, Fault::Refuse(ErrorCode::BlockNotFound));
     }
-    assert!(cluster.read(0..data.len() as u64).await.unwrap() == data, "two more datanodes may be lost");
+    assert!(cluster.read(0..data.len() as u64).await.unwrap() == data, "the key survives two more failures");
     restart(&cluster.nodes[1]);
     let has_shards = async || widths(&cluster, &cluster.write(&data, 100_000).await.unwrap())[0] == 5;
     eventually("shards are written again", has_shards).await;
@@ -119,7 +119,7 @@ async fn a_block_that_loses_a_shard_without_a_spare_datanode_moves_to_copies() {
     let data = pattern(MIB + 300_077);
     for (on, after) in [(On::Open, 0), (On::Chunk, 0), (On::Chunk, 1), (On::Finish, 0)] {
         let cluster = start(5, CODED).await;
-        cluster.nodes[0].fault(on, after, Fault::Refuse(ErrorCode::VolumeFailed));
+        cluster.nodes[0].inject_fault(on, after, Fault::Refuse(ErrorCode::VolumeFailed));
         let written = cluster.write(&data, 100_000).await.unwrap_or_else(|error| panic!("{on:?} {after}: {error}"));
         assert!(widths(&cluster, &written).iter().all(|width| *width == 3), "{on:?} {after}");
         assert!(cluster.read(0..data.len() as u64).await.unwrap() == data, "{on:?} {after}");

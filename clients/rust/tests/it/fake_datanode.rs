@@ -1,4 +1,4 @@
-//! A datanode in memory, on a runtime of its own so that it can be killed; what it does wrong is scripted.
+//! An in-memory datanode with scripted faults. It runs on its own runtime, so that a test can kill it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,23 +21,24 @@ use tokio_util::sync::CancellationToken;
 pub const WINDOW: usize = 16 << 10;
 const PIECE: usize = 4 * WINDOW;
 
-/// What goes wrong, for requests of one kind.
+/// A fault to inject into the requests of one kind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
     Refuse(ErrorCode),
     Hang,
-    /// Answers after so many milliseconds.
+    /// Responds after this many milliseconds.
     Slow(u64),
-    /// Reads: ends after the first piece as if that were all.
+    /// Ends a read after the first chunk, as if the range were complete.
     Short,
-    /// Reads: flips a bit of the payload.
+    /// Flips a bit in the payload of a read.
     FlipBit,
-    /// Reads: other bytes under checksums that fit them.
+    /// Returns wrong data from a read, with checksums that match the wrong data.
     OtherBytes,
-    /// Reads: the process dies after the first piece.
+    /// Crashes the datanode after the first chunk of a read.
     DieMidway,
 }
 
+/// The kind of request that a fault applies to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum On {
     PutSmall,
@@ -58,12 +59,12 @@ pub struct Held {
 #[derive(Default)]
 pub struct State {
     pub blocks: BTreeMap<u64, Held>,
-    /// A fault, and how many requests of the kind pass before it shows.
+    /// For each kind of request, the number of requests that still succeed and the fault to inject after them.
     pub faults: BTreeMap<On, (usize, Fault)>,
     pub abandoned: Vec<u64>,
     pub corrupt_reports: Vec<(u64, u64)>,
     pub requests: usize,
-    /// Tokens that expire earlier than this are refused by reads.
+    /// Reads reject tokens that expire before this time.
     pub tokens_from_ms: u64,
     hung: Vec<Responder>,
 }
@@ -103,7 +104,7 @@ impl Handler {
 
     fn put(&self, block: u64, epoch: u32, crcs: &[u32], payload: &Bytes) -> Result<Response, Error> {
         if first_mismatch(payload, crcs).is_some() {
-            return Err(Error::new(ErrorCode::Corrupt, "damaged on the way"));
+            return Err(Error::new(ErrorCode::Corrupt, "checksum mismatch"));
         }
         let held = Held { bytes: payload.to_vec(), epoch, sealed: true };
         match self.state.lock().blocks.insert(block, held) {
@@ -130,7 +131,7 @@ impl Handler {
         let good =
             held.filter(|held| held.sealed && held.epoch >= read.epoch && held.bytes.len() as u64 >= read.block_length);
         let Some(mut held) = good else {
-            return reply.fail(Error::new(ErrorCode::BlockNotFound, "not here"));
+            return reply.fail(Error::new(ErrorCode::BlockNotFound, "block not found"));
         };
         let end = ((read.offset + read.length) as usize).next_multiple_of(WINDOW).min(held.bytes.len());
         let mut at = read.offset as usize / WINDOW * WINDOW;
@@ -167,7 +168,7 @@ impl Handler {
     }
 }
 
-/// Puts a piece where a datanode does: into the reader's memory, where it lent some.
+/// Places a chunk like a real datanode: in the reader's shared memory, if the reader provided any.
 fn place(reply: &mut Responder, payload: Vec<u8>) -> Placed {
     let Some(lent) = reply.lent() else { return Bytes::from(payload).into() };
     lent[..payload.len()].copy_from_slice(&payload);
@@ -175,7 +176,7 @@ fn place(reply: &mut Responder, payload: Vec<u8>) -> Placed {
 }
 
 impl DataHandler for Handler {
-    /// Blocks that were opened over it.
+    /// The blocks that were opened over the connection.
     type Connection = Vec<u64>;
 
     fn open(&self, _peer: PeerInfo) -> Vec<u64> {
@@ -184,9 +185,9 @@ impl DataHandler for Handler {
 
     fn handle(&self, connection: &mut Vec<u64>, request: Request, payload: Bytes, reply: Responder) {
         self.state.lock().requests += 1;
-        let op = request.op.expect("the client names an operation");
+        let op = request.op.expect("the request has an operation");
         match op {
-            request::Op::ListBlocks(_) => reply.fail(Error::internal("clients do not ask for lists")),
+            request::Op::ListBlocks(_) => reply.fail(Error::internal("clients never send ListBlocks")),
             request::Op::PutSmall(put) => {
                 let fault = self.state.lock().fault(On::PutSmall);
                 let outcome = match fault {
@@ -210,10 +211,10 @@ impl DataHandler for Handler {
                     match state.blocks.get_mut(&chunk.block) {
                         Some(held) if held.sealed => Err(Error::new(ErrorCode::StaleEpoch, "sealed")),
                         Some(held) if held.bytes.len() as u64 != chunk.offset => {
-                            Err(Error::new(ErrorCode::OutOfOrder, "not where it ends"))
+                            Err(Error::new(ErrorCode::OutOfOrder, "the chunk does not start at the end of the block"))
                         }
                         Some(_) if first_mismatch(&payload, &chunk.crcs).is_some() => {
-                            Err(Error::new(ErrorCode::Corrupt, "damaged on the way"))
+                            Err(Error::new(ErrorCode::Corrupt, "checksum mismatch"))
                         }
                         Some(held) => {
                             held.bytes.extend_from_slice(&payload);
@@ -233,7 +234,7 @@ impl DataHandler for Handler {
                         held.sealed = true;
                         Ok(respond(response::Op::Done(Done {})))
                     }
-                    _ => Err(Error::new(ErrorCode::BlockNotFound, "another length")),
+                    _ => Err(Error::new(ErrorCode::BlockNotFound, "length mismatch")),
                 };
                 self.answer(reply, fault, outcome);
             }
@@ -249,7 +250,7 @@ impl DataHandler for Handler {
                         let sealed = BlockSealed { length: held.bytes.len() as u64 };
                         Ok(respond(response::Op::BlockSealed(sealed)))
                     }
-                    _ => Err(Error::new(ErrorCode::StaleEpoch, "not above")),
+                    _ => Err(Error::new(ErrorCode::StaleEpoch, "the epoch must increase")),
                 };
                 self.answer(reply, fault, outcome);
             }
@@ -267,7 +268,7 @@ impl DataHandler for Handler {
         }
     }
 
-    /// The end of a connection says as much of its blocks as a farewell.
+    /// Closing a connection abandons its blocks, like an `AbandonBlock` request.
     fn close(&self, opened: Vec<u64>) {
         self.state.lock().abandoned.extend(opened);
     }
@@ -283,7 +284,7 @@ pub struct FakeDatanode {
 
 impl FakeDatanode {
     pub fn start(number: u8, cluster: ClusterId) -> Arc<Self> {
-        // An address of its own: nobody takes the port while it is dead.
+        // Give each datanode its own loopback address, so that no other test takes its port while it is down.
         static STARTED: AtomicU16 = AtomicU16::new(0);
         let [high, low] = STARTED.fetch_add(1, Ordering::Relaxed).to_be_bytes();
         let id = DatanodeId::from_bytes([number; 16]);
@@ -298,12 +299,12 @@ impl FakeDatanode {
             runtime: Mutex::new(None),
             cluster,
         });
-        let mut node = Arc::into_inner(node).expect("nobody else has it yet");
+        let mut node = Arc::into_inner(node).expect("the Arc is not shared yet");
         node.address.data_port = u32::from(node.serve(0));
         Arc::new(node)
     }
 
-    /// Starts again after [`FakeDatanode::kill`], with what it held.
+    /// Restarts the datanode after [`FakeDatanode::kill`], with the blocks that it had stored.
     pub fn restart(&self) {
         self.serve(self.address.data_port as u16);
     }
@@ -318,7 +319,7 @@ impl FakeDatanode {
         let serving = serve(listener, config, handler, CancellationToken::new());
         runtime.spawn(die.clone().run_until_cancelled_owned(serving));
         let state = self.state.clone();
-        // Scripted death: drops every connection at once.
+        // A scripted crash drops every connection at once.
         let handle = runtime.handle().clone();
         std::thread::spawn(move || {
             handle.block_on(die.cancelled());
@@ -328,7 +329,7 @@ impl FakeDatanode {
         port
     }
 
-    /// Ends every connection without a farewell.
+    /// Stops the datanode and drops all its connections abruptly.
     pub fn kill(&self) {
         if let Some(runtime) = self.runtime.lock().take() {
             runtime.shutdown_background();
@@ -339,7 +340,7 @@ impl FakeDatanode {
         self.runtime.lock().is_some()
     }
 
-    pub fn fault(&self, on: On, after: usize, fault: Fault) {
+    pub fn inject_fault(&self, on: On, after: usize, fault: Fault) {
         self.state.lock().faults.insert(on, (after, fault));
     }
 

@@ -1,4 +1,4 @@
-//! A key-space manager in memory: grants, epochs and one level of keys.
+//! An in-memory OM that supports grants, epochs and a single key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,20 +37,20 @@ pub struct OmState {
     pub released: Vec<u64>,
     pub lookups: usize,
     pub grant_life_ms: u64,
-    /// Answers of AcquireGrant and DeleteBucket that fail first.
+    /// Error codes with which the next `AcquireGrant` or `DeleteBucket` requests fail.
     pub refusals: Vec<ErrorCode>,
-    /// The one key: generation, inline bytes or blocks.
+    /// The only key: its generation, and its blocks or inline bytes.
     pub generation: u64,
     pub blocks: Vec<Block>,
     pub inline: Option<Bytes>,
     pub read_token_life_ms: u64,
     pub read_renewals: usize,
-    /// As if every read lease had reached its limit.
+    /// Rejects renewals as if every read lease had reached its time limit.
     pub refuses_read_leases: bool,
     pub shards: u64,
-    /// Who asked to open a file.
+    /// The lease holder of each `OpenFile` request.
     pub holders: Vec<String>,
-    /// How often one was closed.
+    /// Number of requests that closed a file.
     pub closed: usize,
 }
 
@@ -79,14 +79,14 @@ impl FakeOm {
         Token { expires_ms: self.env.clock.now_ms() + life_ms, ..Token::default() }
     }
 
-    /// Datanodes of a block's container as recorded now.
+    /// Returns the current member datanodes of a block's container.
     pub fn members(&self, block: u64) -> Vec<Bytes> {
         let state = self.state.lock();
         let container = &state.containers[&(block >> LOCAL_BITS)];
         container.members.iter().map(|member| member.datanode.clone()).collect()
     }
 
-    /// How the container of a block is kept.
+    /// Returns the replication of a block's container.
     pub fn replication(&self, block: u64) -> Replication {
         self.state.lock().containers[&(block >> LOCAL_BITS)].replication
     }
@@ -128,7 +128,7 @@ impl FakeOm {
         }
     }
 
-    /// As the OM answers a look-up of a range: only the blocks that hold bytes of it.
+    /// Returns the lookup result for a range. As with the real OM, it contains only the blocks that overlap the range.
     pub fn found_in(&self, offset: u64, length: u64) -> KeyFound {
         let mut found = self.found();
         let end = if length == 0 { u64::MAX } else { offset + length };
@@ -176,9 +176,9 @@ impl FakeOm {
     fn report(&self, report: ReportFailedWrite) -> Result<om_response::Op, Error> {
         let mut state = self.state.lock();
         state.reports.push(report.clone());
-        let container = state.containers.get_mut(&report.container).expect("a container that was granted");
+        let container = state.containers.get_mut(&report.container).expect("the container was granted earlier");
         if report.epoch != container.epoch {
-            return Err(Error::new(ErrorCode::StaleEpoch, "another epoch"));
+            return Err(Error::new(ErrorCode::StaleEpoch, "stale epoch"));
         }
         if container.replication.scheme().is_none() {
             container.epoch += 1;
@@ -226,7 +226,7 @@ impl FakeOm {
                     state.generation
                 };
                 if request.content != 0 && request.content != generation {
-                    return Err(Error::new(ErrorCode::KeyChanged, "written anew"));
+                    return Err(Error::new(ErrorCode::KeyChanged, "the key was overwritten"));
                 }
                 Ok(om_response::Op::KeyFound(self.found_in(request.data_offset, request.data_length)))
             }
@@ -234,7 +234,7 @@ impl FakeOm {
                 let mut state = self.state.lock();
                 state.read_renewals += 1;
                 if state.refuses_read_leases {
-                    return Err(Error::new(ErrorCode::InvalidToken, "it has expired"));
+                    return Err(Error::new(ErrorCode::InvalidToken, "the read lease has expired"));
                 }
                 let locate = |leased: LocatedBlock| {
                     let container = &state.containers[&(leased.block.unwrap().id >> LOCAL_BITS)];
@@ -262,7 +262,7 @@ impl FakeOm {
                 Some(code) => Err(Error::new(code, "scripted")),
                 None => Ok(om_response::Op::Empty(Empty {})),
             },
-            // Every bucket has an upload. Who looks further into one to empty it is refused below.
+            // Every bucket has an upload. Any further request to empty the bucket is rejected below.
             om_request::Op::ListUploads(_) => Ok(om_response::Op::Uploads(UploadList {
                 uploads: vec![UploadInfo::default()],
                 ..UploadList::default()
@@ -274,11 +274,11 @@ impl FakeOm {
 
 impl CallHandler for FakeOm {
     fn call(&self, call: IncomingCall) -> BoxFuture<'_, Result<Bytes, Error>> {
-        let request = OmRequest::decode(call.request).expect("the client encodes");
+        let request = OmRequest::decode(call.request).expect("the client sends a valid request");
         let known = [0, self.state.lock().shards].contains(&request.shard_map_version);
         let outcome = match known {
-            true => self.serve(request.op.expect("the client names an operation")),
-            false => Err(Error::new(ErrorCode::ShardMoved, "there are more shards now")),
+            true => self.serve(request.op.expect("the request has an operation")),
+            false => Err(Error::new(ErrorCode::ShardMoved, "the shard map has changed")),
         };
         Box::pin(async move { outcome.map(|op| OmResponse { op: Some(op) }.encode_to_vec().into()) })
     }

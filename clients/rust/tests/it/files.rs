@@ -1,4 +1,4 @@
-//! What the filesystem does with buckets and open files.
+//! Tests how the filesystem deletes buckets and handles open files.
 
 use bytes::Bytes;
 use ozone_client::fs::FileSystem;
@@ -27,7 +27,7 @@ async fn a_bucket_that_cannot_be_deleted_is_not_emptied() {
     }
 }
 
-/// The OM renews all leases of a holder together, also one that its writer never learnt of.
+/// The OM renews all leases of a holder together, including a lease whose writer never received the response.
 #[tokio::test]
 async fn writers_do_not_share_a_lease_holder() {
     let cluster = Cluster::start(3, tuning()).await;

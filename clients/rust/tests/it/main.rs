@@ -1,4 +1,4 @@
-//! The client against datanodes and a key-space manager that do as they are told, faults included.
+//! Tests the client against fake datanodes and a fake OM that can inject faults.
 
 mod cluster;
 mod compatibility;

@@ -1,4 +1,4 @@
-//! Reading, with replicas that lie, hang and die.
+//! Tests reads from replicas that return wrong data, hang or crash.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use crate::fake_datanode::{Fault, On};
 
 const MIB: usize = 1 << 20;
 
-/// Calls go on when buckets are spread anew: the refusal costs one question.
+/// Calls keep working after the shard map changes, because the client fetches the new map and retries.
 #[tokio::test]
 async fn a_stale_shard_map_is_asked_for_anew() {
     let cluster = Cluster::start(3, tuning()).await;
@@ -25,7 +25,7 @@ async fn a_stale_shard_map_is_asked_for_anew() {
     assert_eq!(cluster.om.state.lock().lookups, 4);
 }
 
-/// Ranges of keys of all shapes against the bytes that were written.
+/// Compares random ranges of keys of various sizes with the data that was written.
 #[test]
 fn any_range_reads_as_the_bytes_written() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
@@ -63,16 +63,17 @@ async fn one_good_replica_is_enough() {
     ] {
         let cluster = Cluster::start(3, tuning()).await;
         cluster.write(&data, MIB).await.unwrap();
-        cluster.nodes[0].fault(On::Read, 0, fault);
-        cluster.nodes[1].fault(On::Read, 0, fault);
+        cluster.nodes[0].inject_fault(On::Read, 0, fault);
+        cluster.nodes[1].inject_fault(On::Read, 0, fault);
         for range in [0..data.len() as u64, 100_000..1_500_001, 2_000_000..2_097_153] {
             let started = Instant::now();
             let outcome = cluster.read(range.clone()).await;
             if fault == Fault::OtherBytes && range.end - range.start > 65_536 {
-                // Checksums that fit wrong bytes: found where a block is read whole, before its last bytes are given.
+                // Wrong data with matching checksums is detected only if the whole block is read, before its last bytes
+                // are returned.
                 if let Ok(read) = &outcome {
                     let whole = range.start == 0;
-                    assert!(!whole || *read == data, "wrong bytes of a block that was read whole");
+                    assert!(!whole || *read == data, "a read of a whole block returned wrong data");
                 }
                 continue;
             }
@@ -82,7 +83,7 @@ async fn one_good_replica_is_enough() {
         }
         if fault == Fault::FlipBit {
             let told = || cluster.nodes[..2].iter().any(|node| !node.state.lock().corrupt_reports.is_empty());
-            until("the bad replica is told", told).await;
+            until("the corruption is reported to the datanode", told).await;
             assert!(cluster.nodes[2].state.lock().corrupt_reports.is_empty());
         }
     }
@@ -94,13 +95,13 @@ async fn small_keys_are_compared_with_their_committed_checksum() {
     let data = pattern(5000);
     cluster.write(&data, 5000).await.unwrap();
     for node in &cluster.nodes[..2] {
-        node.fault(On::Read, 0, Fault::OtherBytes);
+        node.inject_fault(On::Read, 0, Fault::OtherBytes);
     }
     for _ in 0..6 {
         assert!(cluster.read(0..5000).await.unwrap() == data, "the good replica is found");
     }
-    cluster.nodes[2].fault(On::Read, 0, Fault::OtherBytes);
-    assert_eq!(cluster.read(0..5000).await.unwrap_err().code, ErrorCode::Corrupt, "never wrong bytes");
+    cluster.nodes[2].inject_fault(On::Read, 0, Fault::OtherBytes);
+    assert_eq!(cluster.read(0..5000).await.unwrap_err().code, ErrorCode::Corrupt, "wrong data is never returned");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -111,7 +112,7 @@ async fn a_slow_replica_costs_one_hedge_and_is_avoided_then() {
     for _ in 0..20 {
         cluster.read(0..50_000).await.unwrap();
     }
-    cluster.nodes[0].fault(On::Read, 0, Fault::Slow(3_000));
+    cluster.nodes[0].inject_fault(On::Read, 0, Fault::Slow(3_000));
     let mut slowest = Duration::ZERO;
     for _ in 0..30 {
         let started = Instant::now();
@@ -124,7 +125,7 @@ async fn a_slow_replica_costs_one_hedge_and_is_avoided_then() {
         cluster.read(0..50_000).await.unwrap();
     }
     let asked = cluster.nodes[0].state.lock().requests - before;
-    assert!(asked <= 5, "asked {asked} times of 30 although it is slow");
+    assert!(asked <= 5, "the slow replica received {asked} of 30 reads");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -133,7 +134,7 @@ async fn fresh_locations_are_fetched_under_the_same_generation() {
     let data = pattern(3 * MIB);
     cluster.write(&data, MIB).await.unwrap();
     let found = cluster.om.found();
-    // Tokens given so far are refused; new ones are good for longer.
+    // Make the datanodes reject the tokens issued so far, and give new tokens a longer TTL.
     let edge = cluster.om.env.clock.now_ms() + 90_000;
     for node in &cluster.nodes {
         node.state.lock().tokens_from_ms = edge;
@@ -147,7 +148,8 @@ async fn fresh_locations_are_fetched_under_the_same_generation() {
     assert!(read == data);
     assert!(cluster.om.state.lock().lookups >= 1);
 
-    // Before the first byte a change may be retried. After it, it ends a reader whose lease is over.
+    // An overwrite is retryable before the first byte. After that, it permanently fails a reader whose lease has
+    // expired.
     cluster.om.state.lock().refuses_read_leases = true;
     let mut unbegun = cluster.client.reader(&ctx(10_000), &BucketAddress::default(), &found, 0..3 << 20).unwrap();
     let fresh = cluster.om.found();
@@ -162,7 +164,7 @@ async fn fresh_locations_are_fetched_under_the_same_generation() {
     let error = loop {
         match begun.next().await {
             Ok(Some(_)) => {}
-            Ok(None) => panic!("it cannot end in order"),
+            Ok(None) => panic!("the read must not complete"),
             Err(error) => break error,
         }
     };
@@ -209,7 +211,7 @@ async fn what_was_read_twice_needs_no_datanode_until_the_key_is_written_anew() {
             cluster.write(data, MIB).await.unwrap();
             check(777, 2_500_001).await;
             check(777, 2_500_001).await;
-            cluster.nodes.iter().for_each(|node| node.fault(On::Read, 0, Fault::Refuse(ErrorCode::Overloaded)));
+            cluster.nodes.iter().for_each(|node| node.inject_fault(On::Read, 0, Fault::Refuse(ErrorCode::Overloaded)));
             check(777, 2_500_001).await;
             check(100_003, 1_800_000).await;
             cluster.nodes.iter().for_each(|node| node.heal());
@@ -223,7 +225,7 @@ async fn bytes_that_prove_not_to_be_the_committed_ones_are_not_kept() {
     let cluster = Cluster::with_cache(3, tuning(), ByteSize::mib(16)).await;
     let data = pattern(2 * MIB);
     cluster.write(&data, MIB).await.unwrap();
-    cluster.nodes.iter().for_each(|node| node.fault(On::Read, 0, Fault::OtherBytes));
+    cluster.nodes.iter().for_each(|node| node.inject_fault(On::Read, 0, Fault::OtherBytes));
     for _ in 0..3 {
         assert_eq!(cluster.read(0..data.len() as u64).await.unwrap_err().code, ErrorCode::Corrupt);
     }

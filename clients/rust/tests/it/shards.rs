@@ -1,4 +1,4 @@
-//! Erasure-coded keys: any shards may go that the code can do without, while they are read and while they are written.
+//! Tests that reads and writes of erasure-coded keys tolerate as many lost shards as the code allows.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use crate::fake_datanode::{Fault, On};
 const CELL: usize = 512 << 10;
 
 async fn start(nodes: u8, replication: &'static str) -> Cluster {
-    // A shard that is late costs writing the block again: busy machines need time.
+    // A slow shard causes a rewrite of the whole block, so allow extra time for busy machines.
     let tuning = Tuning { late_finish: TimeSpan::secs(2), hedge_max: TimeSpan::millis(100), ..tuning() };
     let mut cluster = Cluster::start(nodes, tuning).await;
     cluster.replication = replication;
@@ -23,7 +23,7 @@ async fn start(nodes: u8, replication: &'static str) -> Cluster {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_three_of_nine_may_be_lost() {
     let cluster = start(9, "EC/rs-6-3-512k").await;
-    // A whole stripe, and one that ends in its third cell.
+    // One full stripe, and a second that ends in its third cell.
     let data = pattern(8 * CELL + 12_345);
     cluster.write(&data, 300_000).await.unwrap();
     let length = data.len() as u64;
@@ -33,18 +33,19 @@ async fn any_three_of_nine_may_be_lost() {
         for (at, node) in cluster.nodes.iter().enumerate() {
             node.heal();
             if is_lost(at) {
-                node.fault(On::Read, 0, Fault::Refuse(ErrorCode::BlockNotFound));
+                node.inject_fault(On::Read, 0, Fault::Refuse(ErrorCode::BlockNotFound));
             }
         }
         patterns += 1;
-        assert!(cluster.read(0..length).await.unwrap() == data, "without {lost:09b}");
+        assert!(cluster.read(0..length).await.unwrap() == data, "lost shards: {lost:09b}");
     }
     assert_eq!(patterns, 1 + 9 + 36 + 84);
-    cluster.nodes[..4].iter().for_each(|node| node.fault(On::Read, 0, Fault::Refuse(ErrorCode::BlockNotFound)));
-    assert!(cluster.read(0..length).await.is_err(), "five shards do not make six");
+    cluster.nodes[..4].iter().for_each(|node| node.inject_fault(On::Read, 0, Fault::Refuse(ErrorCode::BlockNotFound)));
+    assert!(cluster.read(0..length).await.is_err(), "five shards are too few to decode");
 }
 
-/// Lengths near the edges of windows, cells and stripes, and any range of them, with as many shards gone as may be, in whatever way.
+/// Reads random ranges of keys whose lengths are near window, cell and stripe boundaries, while up to two shards fail
+/// in various ways.
 #[test]
 fn any_range_reads_as_the_bytes_written_while_shards_are_lost() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
@@ -64,8 +65,8 @@ fn any_range_reads_as_the_bytes_written_while_shards_are_lost() {
             let data = pattern((cells * CELL).saturating_add_signed(off).max(3 * CELL));
             cluster.nodes.iter().for_each(|node| node.heal());
             runtime.block_on(cluster.write(&data, 100_000)).unwrap();
-            cluster.nodes[one].fault(On::Read, 0, fault);
-            cluster.nodes[other].fault(On::Read, 0, fault);
+            cluster.nodes[one].inject_fault(On::Read, 0, fault);
+            cluster.nodes[other].inject_fault(On::Read, 0, fault);
             let place = |part: f64| (part * data.len() as f64) as u64;
             let range = place(a.min(b))..place(a.max(b));
             let read = runtime.block_on(cluster.read(range.clone())).unwrap();
@@ -81,13 +82,13 @@ async fn a_late_shard_costs_one_hedge() {
     let cluster = start(5, "EC/rs-3-2-512k").await;
     let data = pattern(6 * CELL);
     cluster.write(&data, 300_000).await.unwrap();
-    cluster.nodes[1].fault(On::Read, 0, Fault::Hang);
+    cluster.nodes[1].inject_fault(On::Read, 0, Fault::Hang);
     let started = Instant::now();
     assert!(cluster.read(0..data.len() as u64).await.unwrap() == data);
     assert!(started.elapsed() < Duration::from_secs(3), "{:?}", started.elapsed());
 }
 
-/// Early hedges are few, so that a slow cluster is not made slower; reads that nobody is late in must not use them up.
+/// Early hedges are rationed so that they do not overload a slow cluster. Fast reads must not use up that credit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_that_need_no_hedge_cost_none() {
     let patient = Tuning { hedge_max: TimeSpan::secs(8), late_finish: TimeSpan::secs(2), ..tuning() };
@@ -98,13 +99,13 @@ async fn reads_that_need_no_hedge_cost_none() {
     for _ in 0..95 {
         cluster.read(0..1000).await.unwrap();
     }
-    cluster.nodes[0].fault(On::Read, 0, Fault::Hang);
+    cluster.nodes[0].inject_fault(On::Read, 0, Fault::Hang);
     let started = Instant::now();
     assert!(cluster.read(0..1000).await.unwrap() == data[..1000]);
     assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
 }
 
-/// Whatever goes wrong with two of seven datanodes, a key is committed with all its shards, or not at all.
+/// However two of seven datanodes fail, a key is committed with all its shards or not at all.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_block_that_loses_shards_is_written_elsewhere() {
     let data = pattern(9 * CELL + 77);
@@ -119,12 +120,12 @@ async fn a_block_that_loses_shards_is_written_elsewhere() {
         (On::Finish, 0, Fault::Hang),
     ] {
         let cluster = start(7, "EC/rs-3-2-512k").await;
-        cluster.nodes[0].fault(on, after, fault);
-        cluster.nodes[3].fault(on, after + 1, fault);
+        cluster.nodes[0].inject_fault(on, after, fault);
+        cluster.nodes[3].inject_fault(on, after + 1, fault);
         let written = cluster.write(&data, 100_000).await;
         written.unwrap_or_else(|error| panic!("{on:?} {after} {fault:?}: {error}"));
-        cluster.nodes[1].fault(On::Read, 0, full);
-        cluster.nodes[2].fault(On::Read, 0, full);
+        cluster.nodes[1].inject_fault(On::Read, 0, full);
+        cluster.nodes[2].inject_fault(On::Read, 0, full);
         assert!(cluster.read(0..data.len() as u64).await.unwrap() == data, "{on:?} {after} {fault:?}");
         cluster.check_none_is_left_open().await;
     }
@@ -133,10 +134,10 @@ async fn a_block_that_loses_shards_is_written_elsewhere() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn with_fewer_shards_left_than_the_code_needs_nothing_is_committed() {
     let cluster = start(5, "EC/rs-3-2-512k").await;
-    cluster.nodes[2..].iter().for_each(|node| node.fault(On::Finish, 0, Fault::Refuse(ErrorCode::VolumeFailed)));
+    cluster.nodes[2..].iter().for_each(|node| node.inject_fault(On::Finish, 0, Fault::Refuse(ErrorCode::VolumeFailed)));
     let error = cluster.write(&pattern(4 * CELL), 100_000).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::Unavailable, "{error}");
-    // Small ones are kept in copies, for which there are enough.
+    // Small keys are replicated, and enough datanodes are left for that.
     let written = cluster.write(&pattern(CELL), 100_000).await.unwrap();
     assert_eq!(cluster.om.members(written.blocks[0].id).len(), 3);
 }

@@ -1,4 +1,4 @@
-//! Readers and writers whose buffers shrink and grow in the middle, and readers that outlive their key.
+//! Tests readers and writers whose buffers shrink and grow during a transfer, and readers that outlive their key.
 
 use bytes::Bytes;
 use ozone_client::flow::NARROW;
@@ -25,7 +25,7 @@ fn reader(cluster: &Cluster, range: std::ops::Range<usize>) -> KeyReader {
     cluster.client.reader(&ctx(60_000), &BucketAddress::default(), &cluster.om.found(), range).unwrap()
 }
 
-/// Reads to the end, and takes the reader's window away for two of every five slices.
+/// Reads to the end, and makes the reader narrow for two of every five slices.
 async fn read_changing_window(mut reader: KeyReader) -> Result<Vec<u8>, ErrorCode> {
     let (mut read, length) = (Vec::new(), reader.remaining());
     for window in [8 << 20, 8 << 20, 1 << 20, NARROW, NARROW].into_iter().cycle() {
@@ -50,7 +50,7 @@ async fn a_reader_whose_window_changes_returns_the_same_verified_bytes() {
         }
         cluster.om.state.lock().blocks[0].crc32c ^= 1;
         let outcome = read_changing_window(reader(&cluster, 0..data.len())).await;
-        assert_eq!(outcome.err(), Some(ErrorCode::Corrupt), "{replication}: the block's checksum is still compared");
+        assert_eq!(outcome.err(), Some(ErrorCode::Corrupt), "{replication}: the block's checksum is still verified");
     }
 }
 
@@ -60,7 +60,8 @@ async fn a_writer_that_turns_narrow_and_back_writes_the_same_bytes_in_few_blocks
     for replication in ["RATIS/THREE", CODED] {
         let cluster = start(replication).await;
         let bucket = BucketInfo { replication: replication.to_owned(), ..bucket(0) };
-        // The length, the pieces before which the writer is narrow, and the most blocks.
+        // Each case has the key's length, the writes during which the writer is narrow, and the maximum number of
+        // blocks.
         for (length, narrow, blocks_max) in
             [(1000, 0..99, 1), (500_000, 0..99, 1), (500_000, 3..4, 1), (7 * MIB, 0..99, 1), (8 * MIB, 15..60, 2)]
         {
@@ -90,7 +91,7 @@ async fn a_paused_reader_renews_its_lease_and_outlives_its_key() {
     paused.set_window(NARROW);
     let first = paused.next().await.unwrap().unwrap();
     cluster.om.state.lock().generation += 1;
-    until("the lease is renewed although nobody polls the reader", || renewals() >= 4).await;
+    until("the lease is renewed although the reader is not polled", || renewals() >= 4).await;
     assert!([first.to_vec(), read_changing_window(paused).await.unwrap()].concat() == data);
 }
 
@@ -98,7 +99,7 @@ async fn a_paused_reader_renews_its_lease_and_outlives_its_key() {
 async fn a_narrow_writer_waits_for_a_late_replica() {
     let tuning = Tuning { late_finish: TimeSpan::secs(20), ..Tuning::default() };
     let (cluster, data) = (Cluster::start(3, tuning).await, pattern(300_000));
-    cluster.nodes[0].fault(On::Chunk, 0, Fault::Slow(1_500));
+    cluster.nodes[0].inject_fault(On::Chunk, 0, Fault::Slow(1_500));
     let mut writer = cluster.client.writer(&ctx(60_000), &bucket(0), None).unwrap();
     writer.set_narrow(true).await.unwrap();
     writer.write(Bytes::copy_from_slice(&data)).await.unwrap();

@@ -1,4 +1,4 @@
-//! Writing, with replicas that fail at every step.
+//! Tests writes with replica failures at every step.
 
 use std::time::{Duration, Instant};
 
@@ -81,7 +81,7 @@ async fn grants_in_use_are_renewed() {
     drop(writer);
 }
 
-/// Else the key-space manager would free blocks that are about to become a key.
+/// Otherwise the OM would free blocks that are about to be committed.
 #[tokio::test]
 async fn what_is_written_keeps_its_grant_until_the_commit_is_answered() {
     let cluster = Cluster::start(3, tuning()).await;
@@ -89,11 +89,11 @@ async fn what_is_written_keeps_its_grant_until_the_commit_is_answered() {
     let written = cluster.write(&pattern(100), 100).await.unwrap();
     let (_, _hold) = written.into_commit(CommitKey::default());
     tokio::time::sleep(Duration::from_millis(6_800)).await;
-    // Once for the block that was taken lately, and again only for who holds it.
+    // The first renewal is because an id was taken recently. The second is only because of the hold.
     assert!(cluster.om.state.lock().renewed >= 2);
 }
 
-/// One datanode of four goes wrong; the write must succeed without it.
+/// Makes one of four datanodes fail, and asserts that writes succeed without it.
 async fn survives(data: &[u8], break_it: impl Fn(&Cluster), reports: bool) {
     let cluster = Cluster::start(4, tuning()).await;
     break_it(&cluster);
@@ -105,7 +105,7 @@ async fn survives(data: &[u8], break_it: impl Fn(&Cluster), reports: bool) {
     let next = cluster.write(data, 100_000).await.unwrap();
     let first = &cluster.nodes[0].address.datanode;
     for block in next.blocks {
-        assert!(!cluster.om.members(block.id).contains(first), "it is avoided for a while");
+        assert!(!cluster.om.members(block.id).contains(first), "the failed datanode is excluded");
     }
     cluster.check_none_is_left_open().await;
 }
@@ -114,7 +114,7 @@ async fn survives(data: &[u8], break_it: impl Fn(&Cluster), reports: bool) {
 async fn a_small_block_is_written_elsewhere() {
     let data = pattern(5000);
     for fault in [Fault::Refuse(ErrorCode::DiskFull), Fault::Refuse(ErrorCode::VolumeFailed), Fault::Hang] {
-        survives(&data, |cluster| cluster.nodes[0].fault(On::PutSmall, 0, fault), false).await;
+        survives(&data, |cluster| cluster.nodes[0].inject_fault(On::PutSmall, 0, fault), false).await;
     }
     survives(&data, |cluster| cluster.nodes[0].kill(), false).await;
 }
@@ -132,7 +132,7 @@ async fn a_large_block_goes_on_with_the_survivors() {
         (On::Finish, 0, full, true),
         (On::Finish, 0, Fault::Hang, true),
     ] {
-        survives(&data, |cluster| cluster.nodes[0].fault(on, after, fault), reports).await;
+        survives(&data, |cluster| cluster.nodes[0].inject_fault(on, after, fault), reports).await;
     }
 }
 
@@ -141,7 +141,7 @@ async fn once_all_datanodes_are_full_writers_are_told_at_once() {
     for data in [pattern(5000), pattern(2 * MIB)] {
         let cluster = Cluster::start(4, tuning()).await;
         for (node, on) in cluster.nodes.iter().flat_map(|node| [(node, On::PutSmall), (node, On::Open)]) {
-            node.fault(on, 0, Fault::Refuse(ErrorCode::DiskFull));
+            node.inject_fault(on, 0, Fault::Refuse(ErrorCode::DiskFull));
         }
         for _ in 0..2 {
             let started = Instant::now();
@@ -160,11 +160,11 @@ async fn a_large_block_waits_for_disks_that_it_needs() {
     let data = pattern(2 * MIB + 77);
     for on in [On::Chunk, On::Finish] {
         let cluster = Cluster::start(3, tuning()).await;
-        // Longer than any bound of those that are late.
-        cluster.nodes[1..].iter().for_each(|node| node.fault(on, 0, Fault::Slow(600)));
+        // The delay exceeds both timeouts for slow replicas.
+        cluster.nodes[1..].iter().for_each(|node| node.inject_fault(on, 0, Fault::Slow(600)));
         let written = cluster.write(&data, 100_000).await.unwrap();
         cluster.check(&data, &written);
-        assert_eq!(cluster.om.members(written.blocks[0].id).len(), 3, "nobody was given up");
+        assert_eq!(cluster.om.members(written.blocks[0].id).len(), 3, "no replica was dropped");
     }
 }
 
@@ -186,13 +186,13 @@ async fn a_datanode_that_dies_while_a_key_is_written_costs_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_survivor_that_fails_to_seal_is_reported_too() {
-    // Five nodes: the first three take the block; of four, two would be too few to go on.
+    // The first three datanodes store the block. One fails a chunk and another fails the seal, which leaves too few.
     let cluster = Cluster::start(5, tuning()).await;
-    cluster.nodes[0].fault(On::Chunk, 2, Fault::Refuse(ErrorCode::DiskFull));
-    cluster.nodes[1].fault(On::Seal, 0, Fault::Refuse(ErrorCode::VolumeFailed));
+    cluster.nodes[0].inject_fault(On::Chunk, 2, Fault::Refuse(ErrorCode::DiskFull));
+    cluster.nodes[1].inject_fault(On::Seal, 0, Fault::Refuse(ErrorCode::VolumeFailed));
     let error = cluster.write(&pattern(2 * MIB), 100_000).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::Unavailable, "{error}");
-    assert!(error.message.contains("1 of 3 replicas are left, 2 are needed"), "{error}");
+    assert!(error.message.contains("1 of 3 replicas are left, but 2 are required"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -231,7 +231,7 @@ async fn a_closed_container_is_left_without_blaming_its_datanodes() {
     for on in [On::PutSmall, On::Open] {
         let length = if on == On::Open { 2 * MIB } else { 5000 };
         for code in [ErrorCode::ContainerNotOpen, ErrorCode::StaleEpoch, ErrorCode::InvalidToken] {
-            cluster.nodes[0].fault(on, 0, Fault::Refuse(code));
+            cluster.nodes[0].inject_fault(on, 0, Fault::Refuse(code));
             let nodes = cluster.nodes.clone();
             let heal = tokio::spawn(async move {
                 tokio::time::sleep(Duration::from_millis(30)).await;
@@ -252,11 +252,11 @@ async fn a_writer_that_is_dropped_leaves_nothing_open() {
     drop(writer);
     cluster.check_none_is_left_open().await;
 
-    // Also where the blocks are only being opened.
-    cluster.nodes[0].fault(On::Open, 0, Fault::Hang);
+    // The same holds if the writer is dropped while it is still opening a block.
+    cluster.nodes[0].inject_fault(On::Open, 0, Fault::Hang);
     let mut writer = cluster.client.writer(&ctx(5_000), &bucket(0), None).unwrap();
     let begun = tokio::time::timeout(Duration::from_millis(100), writer.write(Bytes::from(pattern(3 * MIB / 2))));
-    assert!(begun.await.is_err(), "it waits");
+    assert!(begun.await.is_err(), "the write waits for the hung datanode");
     drop(writer);
     cluster.check_none_is_left_open().await;
 }
