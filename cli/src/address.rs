@@ -1,6 +1,7 @@
-//! Addresses as Ozone writes them: `/volume/bucket/key` and `o3://host:port/volume/bucket/key`.
+//! Parses addresses in Apache Ozone's syntax: `/volume/bucket/key` and `o3://host:port/volume/bucket/key`.
 //!
-//! What stands behind the bucket is the key, byte for byte: nothing is unescaped, and `//` or a trailing `/` belong to it.
+//! Everything after the bucket name is the key, byte for byte. Nothing is unescaped, and `//` or a trailing `/` is part
+//! of the key.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -13,13 +14,13 @@ use ozone_common::name::{BucketName, KeyName, VolumeName};
 
 use crate::exit::Usage;
 
-/// The port of the OM where an address names none.
+/// The OM port for an address that has a host but no port.
 const OM_PORT: u16 = 9862;
 
-/// A place in the namespace: the whole, a volume, a bucket or a key.
+/// The address of the namespace root, a volume, a bucket or a key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Address {
-    /// `host:port` of the OM, where the address names it.
+    /// The OM's `host:port`, if the address contains one.
     pub om: Option<String>,
     pub volume: Option<VolumeName>,
     pub bucket: Option<BucketName>,
@@ -27,10 +28,10 @@ pub struct Address {
 }
 
 impl Address {
-    /// Reads an address.
+    /// Parses an address.
     ///
     /// # Errors
-    /// Another scheme, a host or port that is none, or a name that breaks a rule; the message says which.
+    /// Fails if the scheme is not `o3`, or if the host, the port or a name is invalid.
     pub fn parse(text: &OsStr) -> Result<Self> {
         let bytes = text.as_bytes();
         let (om, path) = match scheme(bytes) {
@@ -39,7 +40,7 @@ impl Address {
                 (authority(&rest[..end])?, &rest[end..])
             }
             Some((scheme, _)) => bail!(
-                "`{}`: addresses are /volume/bucket/key or o3://host:port/volume/bucket/key; {}:// belongs to another program",
+                "`{}`: unsupported scheme {}://; expected /VOLUME/BUCKET/KEY or o3://HOST:PORT/VOLUME/BUCKET/KEY",
                 text.to_string_lossy(),
                 String::from_utf8_lossy(scheme)
             ),
@@ -51,14 +52,14 @@ impl Address {
             None | Some([]) => Ok(None),
             Some(part) => match std::str::from_utf8(part) {
                 Ok(part) => Ok(Some(part.to_owned())),
-                Err(_) => Err(anyhow!("`{}`: the {what}'s name is not text", text.to_string_lossy())),
+                Err(_) => Err(anyhow!("`{}`: the {what} name is not valid UTF-8", text.to_string_lossy())),
             },
         };
         let volume = name("volume")?;
         let bucket = name("bucket")?;
         let key = parts.next().filter(|key| !key.is_empty());
         if volume.is_none() && path.contains(&b'/') || bucket.is_none() && key.is_some() {
-            bail!("`{}`: a name between two slashes is empty", text.to_string_lossy());
+            bail!("`{}`: the volume or bucket name is empty", text.to_string_lossy());
         }
         Ok(Self {
             om,
@@ -68,23 +69,24 @@ impl Address {
         })
     }
 
-    /// The volume of an address that must name a volume and nothing in it.
+    /// Returns the volume name, or a usage error if this is not the address of a volume.
     pub fn only_volume(&self) -> Result<&VolumeName> {
         match (&self.volume, &self.bucket) {
             (Some(volume), None) => Ok(volume),
-            _ => Err(self.wrong_depth("a volume", "/volume")),
+            _ => Err(self.wrong_depth("a volume", "/VOLUME")),
         }
     }
 
-    /// The bucket of an address that must name a bucket and no key.
+    /// Returns the bucket, or a usage error if this is not the address of a bucket.
     pub fn only_bucket(&self) -> Result<BucketAddress> {
         match (&self.volume, &self.bucket, &self.key) {
             (Some(volume), Some(bucket), None) => Ok(wire(volume, bucket)),
-            _ => Err(self.wrong_depth("a bucket", "/volume/bucket")),
+            _ => Err(self.wrong_depth("a bucket", "/VOLUME/BUCKET")),
         }
     }
 
-    /// The bucket of an address that must name a bucket or a snapshot of one, with what the names of that snapshot's keys begin with.
+    /// Returns the bucket and a key prefix: `.snapshot/NAME/` if this is the address of a snapshot, or an empty prefix
+    /// if this is the address of a bucket. Any other address is a usage error.
     pub fn bucket_or_snapshot(&self) -> Result<(BucketAddress, String)> {
         if let (Some(volume), Some(bucket), Some(key)) = (&self.volume, &self.bucket, &self.key) {
             let path = std::str::from_utf8(key.as_bytes()).unwrap_or_default();
@@ -97,14 +99,14 @@ impl Address {
     }
 
     fn wrong_depth(&self, wanted: &str, example: &str) -> anyhow::Error {
-        Usage(format!("`{self}`: {wanted} is wanted, such as {example}")).into()
+        Usage(format!("`{self}`: expected the address of {wanted}, as {example}")).into()
     }
 
-    /// Bucket and key of an address that must name a key.
+    /// Returns the bucket and the key name, or a usage error if this is not the address of a key.
     pub fn key(&self) -> Result<(BucketAddress, &KeyName)> {
         match (&self.volume, &self.bucket, &self.key) {
             (Some(volume), Some(bucket), Some(key)) => Ok((wire(volume, bucket), key)),
-            _ => Err(self.wrong_depth("a key", "/volume/bucket/key")),
+            _ => Err(self.wrong_depth("a key", "/VOLUME/BUCKET/KEY")),
         }
     }
 }
@@ -113,7 +115,8 @@ fn wire(volume: &VolumeName, bucket: &BucketName) -> BucketAddress {
     BucketAddress { volume: volume.to_string(), bucket: bucket.to_string() }
 }
 
-/// What stands before `://`, where the text begins with a scheme (RFC 3986), and what stands behind.
+/// Splits `text` into the scheme and the part after `://`. Returns `None` if `text` does not start with a valid scheme
+/// (RFC 3986).
 fn scheme(text: &[u8]) -> Option<(&[u8], &[u8])> {
     let at = text.windows(3).position(|window| window == b"://")?;
     let (scheme, rest) = (&text[..at], &text[at + 3..]);
@@ -122,13 +125,13 @@ fn scheme(text: &[u8]) -> Option<(&[u8], &[u8])> {
     (first && valid).then_some((scheme, rest))
 }
 
-/// `host`, `host:port`, `[v6]:port`, or nothing.
+/// Parses `host`, `host:port` or `[v6]:port` and returns it with a port. Returns `None` if `bytes` is empty.
 fn authority(bytes: &[u8]) -> Result<Option<String>> {
-    let text = std::str::from_utf8(bytes).map_err(|_| anyhow!("the host of an address is not text"))?;
+    let text = std::str::from_utf8(bytes).map_err(|_| anyhow!("the host name is not valid UTF-8"))?;
     if text.is_empty() {
         return Ok(None);
     }
-    let wrong = || anyhow!("`{text}` is no host and port of an OM, such as localhost:{OM_PORT}");
+    let wrong = || anyhow!("invalid OM address `{text}`: expected HOST:PORT, such as localhost:{OM_PORT}");
     let (host, port) = match text.rsplit_once(':') {
         Some((host, port)) if !port.contains(']') => (host, port.parse::<u16>().map_err(|_| wrong())?),
         _ => (text, OM_PORT),
@@ -163,12 +166,12 @@ impl std::fmt::Display for Address {
     }
 }
 
-/// For clap: an address that may hold any bytes.
+/// Returns a clap value parser for an address, whose key does not have to be UTF-8.
 pub fn parser() -> impl TypedValueParser<Value = Address> {
     OsStringValueParser::new().try_map(|text| Address::parse(&text).map_err(|error| format!("{error:#}")))
 }
 
-/// For clap: a key, or a part of one, as bytes.
+/// Returns a clap value parser for a key or a part of a key, as raw bytes.
 pub fn bytes_parser() -> impl TypedValueParser<Value = Bytes> {
     OsStringValueParser::new().map(|text: OsString| Bytes::from(text.into_vec()))
 }
@@ -209,19 +212,19 @@ mod tests {
     #[test]
     fn what_is_wrong_is_named() {
         for (text, expected) in [
-            (&b"ofs://om/vol/buck"[..], "ofs:// belongs to another program"),
-            (b"o3fs://buck.vol/k", "o3fs:// belongs"),
-            (b"s3://bucket/key", "s3:// belongs"),
+            (&b"ofs://om/vol/buck"[..], "unsupported scheme ofs://"),
+            (b"o3fs://buck.vol/k", "unsupported scheme o3fs://"),
+            (b"s3://bucket/key", "unsupported scheme s3://"),
             (b"/Vol", "volume name `Vol`"),
             (b"/vol/b_k", "bucket name `b_k`"),
-            (b"/v\xffl", "the volume's name is not text"),
-            (b"//buck/key", "a name between two slashes is empty"),
-            (b"/vol//key", "a name between two slashes is empty"),
-            (b"o3://om:0/vol", "`om:0` is no host"),
-            (b"o3://om:99999/vol", "`om:99999` is no host"),
-            (b"o3://:1/vol", "`:1` is no host"),
-            (b"o3://u@om:1/vol", "`u@om:1` is no host"),
-            (b"o3://[::g]:1/vol", "`[::g]:1` is no host"),
+            (b"/v\xffl", "the volume name is not valid UTF-8"),
+            (b"//buck/key", "the volume or bucket name is empty"),
+            (b"/vol//key", "the volume or bucket name is empty"),
+            (b"o3://om:0/vol", "invalid OM address `om:0`"),
+            (b"o3://om:99999/vol", "invalid OM address `om:99999`"),
+            (b"o3://:1/vol", "invalid OM address `:1`"),
+            (b"o3://u@om:1/vol", "invalid OM address `u@om:1`"),
+            (b"o3://[::g]:1/vol", "invalid OM address `[::g]:1`"),
         ] {
             let error = format!("{:#}", Address::parse(OsStr::from_bytes(text)).unwrap_err());
             assert!(error.contains(expected), "{}: {error}", String::from_utf8_lossy(text));

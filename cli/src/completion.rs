@@ -1,4 +1,4 @@
-//! `ozone completion`: what a shell must know to complete the command line.
+//! `ozone completion`: prints a shell completion script.
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -6,13 +6,13 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::{Args, ValueEnum};
 
-/// What the parser knows about `ozone completion`.
+/// The arguments of `ozone completion`.
 #[derive(Args, Debug)]
 pub struct Completion {
-    /// For which shell
+    /// Shell to generate the script for
     #[arg(value_enum)]
     shell: Shell,
-    /// For which program
+    /// Program whose commands and options the script completes
     #[arg(long, value_enum, default_value = "ozone")]
     program: Program,
 }
@@ -24,17 +24,17 @@ enum Shell {
     Fish,
 }
 
-/// The two names of the program.
+/// The names under which the binary can be invoked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum Program {
-    /// Every role and every tool
+    /// The `ozone` command
     Ozone,
-    /// `ozone sh`
+    /// The `ozone-sh` command, which is the same as `ozone sh`
     OzoneSh,
 }
 
 impl Completion {
-    /// Prints the script. `command` gives the grammar of a program.
+    /// Prints the completion script. `command` returns the clap definition of a program.
     pub fn run(&self, command: impl FnOnce(Program) -> clap::Command) -> Result<ExitCode> {
         let mut command = command(self.program);
         let name = command.get_name().to_owned();

@@ -1,4 +1,4 @@
-//! `ozone config`: the settings file.
+//! `ozone config`: prints the default settings and validates settings files.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use ozone_common::config::{Definition, Sources, render};
 use ozone_server::Settings;
 
-/// What the parser knows about `ozone config`.
+/// The arguments of `ozone config`.
 #[derive(Args, Debug)]
 pub struct Config {
     #[command(subcommand)]
@@ -18,11 +18,13 @@ pub struct Config {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Prints a settings file in which every setting is explained and commented out
+    /// Print a settings file that describes every setting and shows its default, commented out
     Default,
-    /// Says whether a settings file, with this environment, is one that roles would start with
+    /// Validate a settings file
+    ///
+    /// Also applies the `OZONE__SECTION__KEY` environment variables, as a role does at startup.
     Check {
-        /// The file
+        /// Settings file to validate, in TOML
         file: PathBuf,
     },
 }
@@ -30,7 +32,7 @@ enum Command {
 const CLUSTER: &str = include_str!("../../libs/server/src/settings.rs");
 const CLIENT: &str = include_str!("../../clients/rust/src/config.rs");
 
-/// Where each section is defined and described.
+/// The struct that defines each section, and the source file whose doc comments describe the section's settings.
 const DEFINITIONS: [Definition<'static>; 14] = [
     Definition { section: "", name: "Settings", source: CLUSTER },
     Definition { section: "cluster", name: "ClusterConfig", source: CLUSTER },
@@ -56,13 +58,15 @@ const DEFINITIONS: [Definition<'static>; 14] = [
     Definition { section: "client.tuning", name: "Tuning", source: CLIENT },
 ];
 
-/// Sections that no person writes.
+/// Sections that are omitted from the output because only `ozone dev` writes them.
 const HIDDEN: [&str; 1] = ["dev"];
 
 const HEAD: &str = "\
-# Settings of O3. A role reads its own section and the shared ones; one file may serve all. Every line that begins with `#` and a
-# name shows the default. Sizes are numbers of bytes or such as \"256MiB\", times numbers of seconds or such as \"1500ms\".
-# A variable OZONE__OM__RPC_BIND overrides `rpc_bind` of `[om]`, and flags override variables.
+# O3 settings. Each role reads its own section and the shared sections, so one file can serve all roles.
+# Each setting below is commented out and shows its default value.
+# A size is a number of bytes or a string such as \"256MiB\".
+# A duration is a number of seconds or a string such as \"1500ms\".
+# An environment variable such as OZONE__OM__RPC_BIND overrides `rpc_bind` in `[om]`, and `--set` overrides both.
 
 ";
 
@@ -100,7 +104,7 @@ mod tests {
     fn every_setting_is_explained_and_its_default_is_the_default() {
         let text = default_file().unwrap();
         let read = |text: &str| parse::<Settings>(Path::new("ozone.toml"), text).unwrap();
-        assert_eq!(read(&text), Settings::default(), "as printed it changes nothing");
+        assert_eq!(read(&text), Settings::default(), "the printed file must not change any setting");
         let setting = |line: &&str| line.starts_with('#') && !line.starts_with("# ") && line.contains(" = ");
         assert!(text.lines().filter(setting).count() > 60, "{text}");
         let uncommented: String = text
@@ -108,7 +112,7 @@ mod tests {
             .map(|line| if setting(&line) { &line[1..] } else { line })
             .flat_map(|line| [line, "\n"])
             .collect();
-        assert_eq!(read(&uncommented), Settings::default(), "each value is the default");
+        assert_eq!(read(&uncommented), Settings::default(), "each printed value must be the default");
         assert!(!text.contains("security_enabled") && !text.contains("[dev]"), "{text}");
     }
 }

@@ -1,4 +1,4 @@
-//! Asks the user before a command destroys something.
+//! Prompts the user for confirmation before a destructive command.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -11,21 +11,21 @@ pub fn ask(prompt: &str) -> io::Result<Option<bool>> {
     if !io::stdin().is_terminal() {
         return Ok(None);
     }
-    eprint!("{prompt} Type `yes`: ");
+    eprint!("{prompt} Type `yes` to confirm: ");
     io::stderr().flush()?;
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;
     Ok(Some(answer.trim() == "yes"))
 }
 
-/// States the `effect` of a command and returns once the user has confirmed it.
+/// Describes the `effect` of a command and returns once the user has confirmed it.
 ///
 /// # Errors
-/// `Usage` if standard input is not a terminal; another error if the answer is not `yes`.
+/// Returns [`Usage`] if standard input is not a terminal, and another error if the user does not type `yes`.
 pub fn confirm(effect: &str) -> Result<()> {
     match ask(&format!("{effect}. Continue?"))? {
         Some(true) => Ok(()),
-        Some(false) => bail!("nothing was changed"),
+        Some(false) => bail!("canceled; nothing was changed"),
         None => Err(Usage(format!("{effect}. Pass --yes to confirm")).into()),
     }
 }

@@ -1,7 +1,7 @@
-//! How tools reach a cluster: which addresses, as whom, and for how long.
+//! Connects a command to a cluster: resolves the manager addresses, the user and the timeout.
 //!
-//! Order: the address given to the command (`o3://host:port/…`), then flags, then the environment, then `[client]` of the
-//! settings file, then the ports of a cluster on this machine.
+//! The addresses come from the first of these sources that has them: the command's argument (`o3://host:port/...`), the
+//! flags, the environment, the `[client]` section of the settings file, and the default ports on localhost.
 
 use std::future::Future;
 use std::path::PathBuf;
@@ -24,74 +24,76 @@ use tokio::time::{Instant, timeout};
 use crate::exit::Interrupted;
 use crate::runtime;
 
-/// For giving unused block ids back at the end of a command; they expire by themselves where it does not suffice.
+/// Maximum time to release unused block IDs when a command ends. IDs that are not released expire with their grant.
 const GOODBYE: Duration = Duration::from_secs(2);
-/// For finding out whether anything listens at an address.
+/// Timeout for the TCP connection that checks whether a manager is listening.
 const PROBE: Duration = Duration::from_secs(2);
 
-/// Flags of every command that speaks to a cluster.
+/// The options of every command that connects to a cluster.
 #[derive(Args, Clone, Debug)]
-#[command(next_help_heading = "Cluster")]
+#[command(next_help_heading = "Connection options")]
 pub struct ClusterArgs {
-    /// Where the OM is: host:port, several with commas between
-    #[arg(long, global = true, env = "OZONE_OM_ADDRESS", value_name = "ADDRESS", value_delimiter = ',')]
+    /// OM addresses, comma-separated [default: the `client.om_addresses` setting, or 127.0.0.1:9862]
+    #[arg(long, global = true, env = "OZONE_OM_ADDRESS", value_name = "HOST:PORT", value_delimiter = ',')]
     om: Vec<String>,
-    /// Where the SCM is, likewise; only `ozone admin` asks it
-    #[arg(long, global = true, env = "OZONE_SCM_ADDRESS", value_name = "ADDRESS", value_delimiter = ',')]
+    /// SCM addresses for `ozone admin`, comma-separated [default: the `client.scm_addresses` setting, or
+    /// 127.0.0.1:9860]
+    #[arg(long, global = true, env = "OZONE_SCM_ADDRESS", value_name = "HOST:PORT", value_delimiter = ',')]
     scm: Vec<String>,
-    /// The settings file, of which [client] is read
+    /// Settings file from which to read the `[client]` section
     #[arg(long, global = true, env = "OZONE_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
-    /// As whom to act [default: the user of this process]
-    // Not `user`: commands have an argument of that name, which would hide this one.
+    /// User to run the command as [default: the current user]
+    // The field is not named `user`, because a subcommand's argument with that name would shadow it.
     #[arg(long = "as", global = true, env = "OZONE_USER", value_name = "USER")]
     acting_user: Option<String>,
-    /// The cluster's secret, whose holder may act as any user; needed with security.enabled
+    /// File with the cluster secret, which allows acting as any user; required if `security.enabled` is set
     #[arg(long, global = true, env = "OZONE_SECRET_FILE", value_name = "FILE")]
     secret_file: Option<PathBuf>,
-    /// How long an answer may take; a transfer as a whole may take longer
-    #[arg(long, global = true, value_name = "TIME", default_value = "30s")]
+    /// Timeout for each request, such as 500ms, 30s or 5min; a whole transfer may take longer
+    #[arg(long, global = true, value_name = "DURATION", default_value = "30s")]
     timeout: TimeSpan,
 }
 
-/// A connection to a cluster and what its commands share.
+/// A client of the cluster, with the user and the timeout for its calls.
 pub struct Connection {
-    /// The cluster.
+    /// The cluster client.
     pub client: Client,
-    /// Named in each call where the session is not the user's own.
+    /// The user that each call acts for. Set only if the session authenticates with the cluster secret.
     user: Option<Arc<str>>,
     env: Env,
     timeout: Duration,
 }
 
 impl Connection {
-    /// The frame of one operation: a new request id and the time that `--timeout` gives it.
+    /// Returns the context for one operation, with a new request ID and the timeout from `--timeout`.
     pub fn context(&self) -> CallContext {
         let id = format!("{:016x}", self.env.rng.next_u64());
         CallContext::new(id, self.user.clone(), self.timeout)
     }
 
-    /// What one operation may take.
+    /// Returns the timeout for one operation.
     pub fn timeout(&self) -> Duration {
         self.timeout
     }
 }
 
-/// Which managers a command speaks to.
+/// The manager that a command needs. [`ClusterArgs::run`] checks that this manager is reachable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Needs {
-    /// The key-space manager only.
+    /// The Ozone Manager.
     Om,
-    /// The container manager only.
+    /// The Storage Container Manager.
     Scm,
 }
 
 impl ClusterArgs {
-    /// Runs `command` with a connection, until it is done or the user interrupts it. `om` is the address that the command's
-    /// own argument names.
+    /// Connects to the cluster and runs `command` until it finishes or the user interrupts it. `om` is the OM address
+    /// from the command's own argument, and overrides the configured addresses.
     ///
     /// # Errors
-    /// Those of the command; [`Interrupted`]; settings that are wrong; `Unavailable` where nothing listens.
+    /// Returns the command's error, [`Interrupted`] on SIGINT, or `Unavailable` if the manager is not listening. Also
+    /// fails if the settings are invalid.
     pub fn run<F, T>(&self, needs: Needs, om: Option<&str>, command: impl FnOnce(Connection) -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,
@@ -110,20 +112,20 @@ impl ClusterArgs {
             let user = self.secret_file.is_some().then(|| Arc::from(self.user()));
             let connection = Connection { client: client.clone(), user, env, timeout: self.timeout.duration() };
             let outcome = command(connection).await;
-            // What is not given back in time ends with its grant.
+            // Block IDs that are not released in time expire with their grant.
             if timeout(GOODBYE, client.shutdown()).await.is_err() {
-                tracing::debug!("block ids were not given back in time");
+                tracing::debug!("timed out releasing unused block IDs; they expire with their grant");
             }
             outcome
         })
     }
 
-    /// The settings file that was named.
+    /// Returns the path of the settings file, if one was given.
     pub fn file(&self) -> Option<PathBuf> {
         self.config.clone()
     }
 
-    /// As whom to act.
+    /// Returns the user to run the command as.
     pub fn user(&self) -> String {
         self.acting_user.clone().unwrap_or_else(invoking_user)
     }
@@ -143,7 +145,7 @@ impl ClusterArgs {
     }
 
     fn settings(&self) -> Result<ClientConfig> {
-        /// The other sections are their roles' business.
+        /// Only the `[client]` section is parsed. The roles validate the other sections.
         #[derive(Default, Deserialize)]
         #[serde(default)]
         struct File {
@@ -153,38 +155,39 @@ impl ClusterArgs {
     }
 }
 
-/// Finds out at once that nothing listens, where a session would go on trying until its deadline.
+/// Fails quickly if none of `addresses` accepts a TCP connection. An RPC session would retry until its deadline.
 async fn probe(role: &str, addresses: &[String]) -> Result<()> {
     let mut last = anyhow!("no address is configured");
     for address in addresses {
         match timeout(PROBE, TcpStream::connect(address)).await {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(error)) => last = anyhow!("{error}"),
-            Err(_) => last = anyhow!("no answer in {} s", PROBE.as_secs()),
+            Err(_) => last = anyhow!("connection timed out after {} s", PROBE.as_secs()),
         }
     }
     let message = format!("cannot reach the {role} at {}: {last}", addresses.join(", "));
     Err(Error::new(ErrorCode::Unavailable, message).into())
 }
 
-/// Runs a future on a runtime of its own, until SIGINT. What it holds is dropped then, so that partial files go.
+/// Runs `future` on a new runtime until it completes or SIGINT arrives. On SIGINT the future is dropped, which removes
+/// partially written files.
 pub fn block_on<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
     let runtime = runtime::build()?;
     let outcome = runtime.block_on(async {
         tokio::select! {
             outcome = future => outcome,
             signal = tokio::signal::ctrl_c() => {
-                signal.context("cannot listen for SIGINT")?;
+                signal.context("failed to install the SIGINT handler")?;
                 Err(Interrupted.into())
             }
         }
     });
-    // A read of stdin may never return.
+    // Do not wait for blocking tasks, because a read of stdin may never return.
     runtime.shutdown_background();
     outcome
 }
 
-/// The moment at which a command that polls gives up.
+/// Returns the deadline for a command that polls for at most `after`.
 pub fn deadline(after: TimeSpan) -> Instant {
     Instant::now() + after.duration()
 }

@@ -1,14 +1,14 @@
-//! How commands end, for scripts: the exit codes.
+//! Maps errors to exit codes.
 //!
-//! | code | meaning |
+//! | Code | Meaning |
 //! | --- | --- |
-//! | 0 | done |
-//! | 1 | failed; stderr has one line that says why |
-//! | 2 | the command line is wrong; nothing was tried |
-//! | 3 | a volume, bucket, key, container, secret, policy or tenant that the command names is not there |
-//! | 4 | the cluster could not be reached, or did not answer in time; a change may have taken effect |
-//! | 130 | interrupted (SIGINT) |
-//! | 141 | the reader of stdout went away |
+//! | 0 | Success. |
+//! | 1 | The command failed. One line on stderr gives the reason. |
+//! | 2 | The command line is invalid. Nothing was attempted. |
+//! | 3 | The named volume, bucket, key, container, secret, policy, tenant or other item does not exist. |
+//! | 4 | The cluster was unreachable or timed out. A change may have taken effect. |
+//! | 130 | The command was interrupted by SIGINT. |
+//! | 141 | The reader of stdout closed the pipe. |
 
 use std::io;
 use std::process::ExitCode;
@@ -17,22 +17,28 @@ use ozone_common::{Error, ErrorCode};
 
 use crate::render;
 
-/// The user pressed ^C.
+/// The user interrupted the command with Ctrl-C (SIGINT).
 #[derive(Debug, thiserror::Error)]
 #[error("interrupted")]
 pub struct Interrupted;
 
-/// Arguments that clap could not judge, such as two that exclude each other by value.
+/// A command line error that clap cannot detect, such as two arguments whose values conflict.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Usage(pub String);
 
-/// The table above, at the end of the help.
+/// The list of exit codes at the end of `--help`.
 pub const HELP: &str = "\
-Exit codes: 0 done; 1 failed; 2 wrong command line; 3 no such volume, bucket, key, container or secret;
-4 cluster not reached or no answer in time; 130 interrupted; 141 nobody reads stdout any more";
+Exit codes:
+    0: Success.
+    1: The command failed; the reason is on stderr.
+    2: The command line is invalid.
+    3: The named volume, bucket, key or other item does not exist.
+    4: The cluster was unreachable or timed out; a change may have taken effect.
+  130: The command was interrupted by SIGINT.
+  141: The reader of stdout closed the pipe.";
 
-/// Says what went wrong, in one line on stderr, and how the process ends.
+/// Prints `error` as one line on stderr and returns its exit code. A broken pipe is not printed.
 pub fn report(program: &str, error: &anyhow::Error) -> ExitCode {
     let code = code_of(error);
     if code != 141 {

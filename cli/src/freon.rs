@@ -1,4 +1,4 @@
-//! `ozone freon`: load of known kinds, and what it cost.
+//! `ozone freon`: runs load generators and benchmarks.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -20,7 +20,7 @@ use crate::progress::Progress;
 use crate::render::Output;
 use crate::sh::{DurabilityArg, InlineArg};
 
-/// What the parser knows about `ozone freon`.
+/// The arguments of `ozone freon`.
 #[derive(Args, Debug)]
 pub struct Freon {
     #[command(subcommand)]
@@ -33,7 +33,9 @@ pub struct Freon {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Writes keys through the client library
+    /// Write keys with the native client (Ozone client key generator)
+    ///
+    /// Creates the volume and the bucket if they do not exist.
     Ockg {
         #[command(flatten)]
         place: Place,
@@ -44,9 +46,9 @@ enum Command {
         #[command(flatten)]
         keys: KeySpace,
     },
-    /// Reads the keys that ockg wrote and compares every byte
+    /// Read the keys that `ockg` wrote and verify every byte (Ozone client key validator)
     ///
-    /// Prefix, size, seed and number must be those that ockg was told.
+    /// Use the same --prefix, --size, --seed and --number-of-tests as for `ockg`.
     Ockv {
         #[command(flatten)]
         place: Place,
@@ -55,17 +57,19 @@ enum Command {
         #[command(flatten)]
         keys: KeySpace,
     },
-    /// Writes files and reads them, as Hadoop's TestDFSIO does
+    /// Measure file write and read throughput, like Hadoop's TestDFSIO
     ///
-    /// Its figures are comparable; beside them stand CPU time and cost.
-    #[command(mut_arg("number_of_tests", |arg| arg.default_value("16")), mut_arg("size", |arg| arg.default_value("128MiB")))]
+    /// Writes files and then reads them back. Reports the same statistics as TestDFSIO, plus CPU time and, with
+    /// --prices, the cost of the run.
+    #[command(mut_arg("number_of_tests", |arg| arg.default_value("16").help("Number of files")))]
+    #[command(mut_arg("size", |arg| arg.default_value("128MiB").help("Size of each file, such as 128MiB or 1GiB")))]
     #[command(mut_arg("threads", |arg| arg.default_value("4")), mut_arg("prefix", |arg| arg.default_value("dfsio")))]
     Dfsio {
         #[command(flatten)]
         place: Place,
         #[command(flatten)]
         new: NewBucket,
-        /// A TOML file with `core_hour` and `memory_gib_hour`, in any currency: the run is priced
+        /// TOML file with the prices `core_hour` and `memory_gib_hour`, in any currency, to report the cost of the run
         #[arg(long, value_name = "FILE")]
         prices: Option<PathBuf>,
         #[command(flatten)]
@@ -73,26 +77,28 @@ enum Command {
         #[command(flatten)]
         keys: KeySpace,
     },
-    /// Fills an OM that does not run with any number of keys
+    /// Bulk-load empty keys into a stopped OM
     ///
-    /// A million keys take seconds. The OM is that of the settings file; its folder is made where it is absent. The keys are empty; those of ommg have the
-    /// same names.
+    /// Loads a million keys in seconds. Requires --config, whose `[om]` section selects the OM. The OM's data directory
+    /// is created if it does not exist.
+    ///
+    /// The keys have the names that `ommg` uses, so that `ommg` can then stat, list and delete them.
     Omgen {
         #[command(flatten)]
         place: Place,
-        /// How many keys
+        /// Number of keys to create
         #[arg(short, long, visible_alias = "number-of-tests", default_value_t = 1_000_000, value_name = "COUNT")]
         number: u64,
-        /// The number of the first key
+        /// Index of the first key; each key's name contains its index
         #[arg(long, default_value_t = 0, value_name = "NUMBER")]
         first: u64,
-        /// Threads that write files [default: one a processor]
+        /// Number of threads that write table files [default: one per CPU]
         #[arg(short, long, value_name = "COUNT")]
         threads: Option<usize>,
         #[command(flatten)]
         keys: OmKeys,
     },
-    /// Sends the OM operations on keys' names; no datanode is asked for anything
+    /// Benchmark metadata operations on the OM, without using datanodes (OM metadata generator)
     Ommg {
         #[command(flatten)]
         place: Place,
@@ -105,14 +111,16 @@ enum Command {
         #[command(flatten)]
         keys: OmKeys,
     },
-    /// Writes files that grow by one sync after the other, a file for each thread
+    /// Benchmark small writes that are each followed by a sync (hsync generator)
+    ///
+    /// Each thread keeps one file open. Each operation appends --size bytes to the file and syncs it.
     #[command(visible_alias = "hsync-generator")]
     Hg {
         #[command(flatten)]
         place: Place,
         #[command(flatten)]
         new: NewBucket,
-        /// Append to the files of an earlier run
+        /// Append to the files of an earlier run instead of overwriting them
         #[arg(long)]
         append: bool,
         #[command(flatten)]
@@ -120,9 +128,9 @@ enum Command {
         #[command(flatten)]
         keys: KeySpace,
     },
-    /// Hold many slow transfers open and measure the gateway's memory and latency beside them
+    /// Hold many slow transfers open and measure the gateway's memory use and latency
     Slow(Box<slow::Options>),
-    /// Sends S3 requests, in any mix
+    /// Benchmark an S3 endpoint with a mix of request types (S3 key generator)
     S3kg {
         #[command(flatten)]
         options: s3kg::Options,
@@ -133,33 +141,34 @@ enum Command {
     },
 }
 
-/// Which bucket.
+/// The bucket that a load generator uses.
 #[derive(Args, Debug)]
 struct Place {
-    /// The volume
+    /// Name of the volume that contains the bucket
     #[arg(short, long, default_value = "vol1", value_parser = |text: &str| VolumeName::new(text))]
     volume: VolumeName,
-    /// The bucket
+    /// Name of the bucket to use
     #[arg(short, long, default_value = "bucket1", value_parser = |text: &str| BucketName::new(text))]
     bucket: BucketName,
 }
 
-/// How a bucket is made that is not there yet.
+/// The settings for the bucket if the load generator has to create it.
 #[derive(Args, Debug)]
 struct NewBucket {
-    /// Copies of each block, ONE or THREE, or a code such as rs-3-2-1024k, where the bucket is made
-    #[arg(short, long, value_name = "FACTOR")]
+    /// Replication of a new bucket: ONE, THREE or an erasure code such as rs-3-2-1024k [default: the `om.replication`
+    /// setting, normally THREE]
+    #[arg(short, long, value_name = "CONFIG")]
     replication: Option<Replication>,
-    /// When a write is answered, where the bucket is made
+    /// When a write to a new bucket is acknowledged
     #[arg(long, value_enum, default_value = "disk")]
     durability: DurabilityArg,
-    /// Whether small values live in the OM, where the bucket is made
+    /// When a new bucket stores the data of small keys in the OM instead of on datanodes
     #[arg(long, value_enum, default_value = "auto")]
     inline: InlineArg,
 }
 
 impl Freon {
-    /// Runs the load. Fails where an operation failed.
+    /// Runs the load generator and prints its report. The exit code is 1 if any operation failed.
     pub fn run(self) -> Result<ExitCode> {
         let output = self.output;
         let report = match self.command {
@@ -167,7 +176,8 @@ impl Freon {
                 return fill(&self.cluster, place, number, first, threads, &keys);
             }
             Command::Slow(options) => {
-                // Unlike the other loads it needs thousands of sockets and all cores, as a role does.
+                // Unlike the other load generators, this one needs thousands of sockets and all cores, like a server
+                // role.
                 let report = crate::runtime::build()?.block_on(slow::run(*options))?;
                 output.show(&report, || report.text())?;
                 return Ok(judge(report.errors));
@@ -206,11 +216,11 @@ impl Freon {
 }
 
 fn read_prices(file: &Path) -> Result<dfsio::Prices> {
-    let text = std::fs::read_to_string(file).with_context(|| file.display().to_string())?;
+    let text = std::fs::read_to_string(file).with_context(|| format!("failed to read `{}`", file.display()))?;
     Ok(config::parse(file, &text)?)
 }
 
-/// Fills a stopped OM.
+/// Bulk-loads keys into a stopped OM.
 fn fill(
     cluster: &ClusterArgs,
     place: Place,
@@ -219,7 +229,7 @@ fn fill(
     threads: Option<usize>,
     keys: &OmKeys,
 ) -> Result<ExitCode> {
-    let file = cluster.file().context("omgen works on the OM of a settings file: name it with --config")?;
+    let file = cluster.file().context("omgen requires --config with the settings file of the OM to load")?;
     let settings = Settings::load(&Sources::of_process(Some(file)))?;
     let secret = load_secret(&settings.cluster.secret_file)?;
     let progress = Progress::operations("omgen".to_owned(), Some(number));
@@ -235,11 +245,12 @@ fn fill(
     Ok(ExitCode::SUCCESS)
 }
 
-/// A load that failed in part is no success to a script.
+/// Returns a failure if any operation failed, so that scripts notice a partial failure.
 fn judge(errors: u64) -> ExitCode {
     if errors == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
+/// Returns a callback that shows the number of completed operations in a progress bar.
 fn shown(what: &str, load: &Load) -> impl Fn(u64) + Send + Sync + 'static {
     let progress = Progress::operations(what.to_owned(), load.duration.is_none().then_some(load.number_of_tests));
     move |n| progress.set(n)
@@ -250,7 +261,7 @@ impl Place {
         om::BucketAddress { volume: self.volume.to_string(), bucket: self.bucket.to_string() }
     }
 
-    /// The bucket, made with its volume where it is absent.
+    /// Returns the bucket's info, after creating the bucket and its volume if they do not exist.
     async fn make(&self, at: &Connection, new: &NewBucket) -> Result<om::BucketInfo> {
         let request = om::CreateBucket {
             address: Some(self.address()),

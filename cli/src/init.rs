@@ -1,4 +1,4 @@
-//! `ozone init`: the identity and secret of a new cluster.
+//! `ozone init`: creates the ID and secret of a new cluster.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -11,23 +11,23 @@ use ozone_server::{Settings, new_secret};
 
 use crate::render::PEOPLE;
 
-/// Flags of `ozone init`.
+/// The arguments of `ozone init`.
 #[derive(Args)]
 pub struct InitArgs {
-    /// The settings file, which names the secret file (`cluster.secret_file`).
+    /// Settings file, in TOML, whose `cluster.secret_file` is the path of the file to create
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
 }
 
-/// Makes the secret file where there is none.
+/// Creates the secret file. Fails if the file already exists.
 pub fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
     let settings = Settings::load(&Sources::of_process(Some(args.config.clone())))?;
     let path = settings.cluster.secret_file;
-    anyhow::ensure!(!path.exists(), "`{}` is there already: it stays as it is", path.display());
+    anyhow::ensure!(!path.exists(), "the secret file `{}` already exists and was not changed", path.display());
     let secret = new_secret(&Env::system());
     save_secret(&path, &secret)?;
     PEOPLE.line(format_args!(
-        "cluster {}: its secret is in `{}`; copy the file to every machine of the cluster",
+        "created the secret of cluster {} in `{}`; copy this file to every machine of the cluster",
         secret.cluster,
         path.display()
     ))?;

@@ -1,7 +1,8 @@
-//! The program `ozone`: every role and every tool. Called as `ozone-sh` it is `ozone sh`.
+//! The `ozone` binary, which contains all server roles and command-line tools. If it is invoked under the name
+//! `ozone-sh`, it behaves like `ozone sh`.
 //!
-//! Each subcommand is a module that gives its flags and `run`, which returns the exit code; an error is one line on stderr
-//! and one of the codes of [`exit`].
+//! Each subcommand is a module that defines its arguments and a `run` function that returns the exit code. A failed
+//! command prints one line on stderr and exits with one of the codes in [`exit`].
 
 mod address;
 mod admin;
@@ -37,7 +38,9 @@ use ozone_server::Role;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// O3: a distributed object store.
+/// Run, use and administer O3, a distributed object store
+///
+/// To try O3 on this machine, run `ozone dev`. For help on a command, run `ozone help COMMAND`.
 #[derive(Parser)]
 #[command(name = "ozone", version, propagate_version = true, arg_required_else_help = true, after_help = exit::HELP)]
 struct Cli {
@@ -45,7 +48,7 @@ struct Cli {
     command: Command,
 }
 
-/// The shell of O3: volumes, buckets and keys.
+/// Manage the volumes, buckets and keys of an O3 cluster (same as `ozone sh`)
 #[derive(Parser)]
 #[command(name = "ozone-sh", version, propagate_version = true, arg_required_else_help = true, after_help = exit::HELP)]
 struct ShellCli {
@@ -55,35 +58,49 @@ struct ShellCli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Starts a whole cluster on this machine; stops it; tells how it is.
+    /// Start, stop or inspect a development cluster on this machine
+    ///
+    /// Without a subcommand, starts an OM, an SCM, datanodes, and the S3 and filesystem gateways. The cluster runs in
+    /// the foreground until you press Ctrl-C.
+    ///
+    /// The cluster keeps its data, settings and ports in its data directory, and reuses them at the next start. To
+    /// connect from a shell, source the file `cluster.env` in that directory.
+    ///
+    /// At the first start, a default port that is in use is replaced by a free port. The exception is the S3 port: if
+    /// 9878 is in use, choose another port with --s3-port.
     Dev(dev::DevArgs),
-    /// Makes the identity and secret of a new cluster.
+    /// Create the ID and secret of a new cluster
+    ///
+    /// Writes the file that the `cluster.secret_file` setting names, and fails if that file exists. Copy the file to
+    /// every machine of the cluster.
     Init(init::InitArgs),
-    /// Runs the key-space manager.
+    /// Run an Ozone Manager (OM), which stores the namespace
     Om(role::RoleArgs),
-    /// Runs the container manager.
+    /// Run a Storage Container Manager (SCM), which tracks datanodes and containers
     Scm(role::RoleArgs),
-    /// Runs a datanode.
+    /// Run a datanode, which stores container replicas on its disks
     Datanode(role::RoleArgs),
-    /// Runs the S3 gateway.
+    /// Run an S3 gateway
     S3g(role::RoleArgs),
-    /// Runs the filesystem gateway: hdfs:// and WebHDFS.
+    /// Run a filesystem gateway, which serves HDFS and WebHDFS clients
     Httpfs(role::RoleArgs),
-    /// Works with volumes, buckets and keys.
+    /// Manage volumes, buckets and keys
     Sh(sh::Shell),
-    /// Works with files and directories, in the words of `hdfs dfs`.
+    /// Manage files and directories, with the syntax of `hdfs dfs`
     Fs(fs::Fs),
-    /// Shows the state of the cluster.
+    /// Inspect and administer a cluster
     Admin(admin::Admin),
-    /// Manages the secrets with which users sign S3 requests, and what they may do.
+    /// Manage S3 credentials, identity policies, users and groups
     S3(s3::S3),
-    /// Manages tenants: users with S3 buckets of their own.
+    /// Manage tenants, whose users keep their S3 buckets in a separate volume
     Tenant(tenant::Tenant),
-    /// Makes load of known kinds and says what it cost.
+    /// Run load generators and benchmarks
     Freon(freon::Freon),
-    /// Prints the commented default of the settings file; checks one.
+    /// Print the default settings or validate a settings file
     Config(config::Config),
-    /// Prints what a shell must know to complete the command line.
+    /// Print a shell completion script
+    ///
+    /// To enable completion in the current bash session, run `source <(ozone completion bash)`.
     Completion(completion::Completion),
 }
 

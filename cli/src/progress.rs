@@ -1,17 +1,17 @@
-//! A bar on stderr while something long goes on, where a person looks.
+//! Shows a progress bar on stderr during long operations, if stderr is a terminal.
 
 use std::io::{self, IsTerminal};
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-/// Fewer bytes are done before anybody has read a bar.
+/// Minimum transfer size in bytes for showing a bar. Smaller transfers finish before the user could read it.
 const WORTH_SHOWING: u64 = 8 << 20;
 
-/// How far something is.
+/// A progress bar, which may be hidden. Dropping it clears it from the terminal.
 pub struct Progress(Option<ProgressBar>);
 
 impl Progress {
-    /// A bar for `length` bytes; `None` = as many as come.
+    /// Creates a bar for a transfer of `length` bytes, or a spinner if the length is unknown.
     pub fn bytes(what: String, length: Option<u64>) -> Self {
         if length.is_some_and(|length| length < WORTH_SHOWING) {
             return Self(None);
@@ -23,7 +23,7 @@ impl Progress {
         Self::new(what, length, template)
     }
 
-    /// A bar for `count` operations; `None` = as many as time allows.
+    /// Creates a bar for `count` operations, or a spinner if the run is limited by time instead.
     pub fn operations(what: String, count: Option<u64>) -> Self {
         let template = match count {
             Some(_) => "{msg} {wide_bar} {pos} of {len}, {per_sec}, {eta} left",
@@ -44,14 +44,14 @@ impl Progress {
         Self(Some(bar))
     }
 
-    /// So many more.
+    /// Advances the bar by `count`.
     pub fn add(&self, count: u64) {
         if let Some(bar) = &self.0 {
             bar.inc(count);
         }
     }
 
-    /// So many in all.
+    /// Sets the bar's position to `count`.
     pub fn set(&self, count: u64) {
         if let Some(bar) = &self.0 {
             bar.set_position(count);

@@ -1,7 +1,8 @@
-//! What commands print: tables and lines for people, JSON for programs.
+//! Formats the output of commands, as text and tables or as JSON.
 //!
-//! Names are shown with control characters escaped, so that no key writes on the terminal; JSON has them as they are. A name
-//! that is not UTF-8 is shown with replacement characters, and JSON carries its bytes in hexadecimal beside it.
+//! Text output escapes the control characters in names, so that a key name cannot send escape sequences to the
+//! terminal. JSON output has the names unchanged. A name that is not UTF-8 is shown with replacement characters, and
+//! JSON output adds its bytes in hexadecimal.
 
 use std::borrow::Cow;
 use std::io::{self, Write};
@@ -11,33 +12,33 @@ use comfy_table::{Cell, CellAlignment, Table, presets};
 use ozone_common::time::Utc;
 use serde::Serialize;
 
-/// Stdout of a command, and the flag that says what goes there.
+/// Writes a command's output to stdout, in the format that `--json` selects.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Output {
-    /// Print JSON
+    /// Print the output as JSON
     #[arg(long, global = true)]
     pub json: bool,
 }
 
-/// Stdout of a command that has nothing for programs.
+/// The output of a command that has no `--json` option.
 pub const PEOPLE: Output = Output { json: false };
 
-/// How a column of a table is set.
+/// The heading and alignment of a table column.
 #[derive(Clone, Copy, Debug)]
 pub enum Column {
-    /// Words: to the left.
+    /// A left-aligned column.
     Text(&'static str),
-    /// Numbers: to the right.
+    /// A right-aligned column.
     Number(&'static str),
 }
 
 impl Output {
-    /// One line for people; nothing for programs.
+    /// Prints one line of text, or nothing in JSON mode.
     pub fn line(self, text: impl std::fmt::Display) -> io::Result<()> {
         if self.json { Ok(()) } else { writeln!(io::stdout(), "{text}") }
     }
 
-    /// JSON for programs; `people` for people.
+    /// Prints `value` in JSON mode, and otherwise the text that `to_text` returns.
     pub fn show<T: Serialize>(self, value: &T, people: impl FnOnce() -> String) -> io::Result<()> {
         let mut out = io::stdout().lock();
         if self.json {
@@ -58,25 +59,25 @@ pub struct JsonList {
 }
 
 impl JsonList {
-    /// Opens it.
+    /// Writes the opening bracket.
     pub fn begin(&mut self, out: &mut impl Write) -> io::Result<()> {
         out.write_all(b"[")
     }
 
-    /// Adds an item.
+    /// Writes one item.
     pub fn item(&mut self, out: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
         out.write_all(if self.begun { b",\n  " } else { b"\n  " })?;
         self.begun = true;
         serde_json::to_writer(out, value).map_err(io::Error::from)
     }
 
-    /// Closes it.
+    /// Writes the closing bracket.
     pub fn end(&mut self, out: &mut impl Write) -> io::Result<()> {
         out.write_all(if self.begun { b"\n]\n" } else { b"]\n" })
     }
 }
 
-/// A table with one line of headings, or only these where there are no rows.
+/// Formats a table. The heading line is included even if there are no rows.
 pub fn table(columns: &[Column], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
@@ -97,7 +98,7 @@ pub fn table(columns: &[Column], rows: impl IntoIterator<Item = Vec<String>>) ->
     trimmed(&table)
 }
 
-/// Names and values below each other.
+/// Formats one name and value per line, with the values aligned.
 pub fn pairs<'a>(pairs: impl IntoIterator<Item = (&'a str, String)>) -> String {
     let pairs: Vec<_> = pairs.into_iter().collect();
     let width = pairs.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
@@ -118,7 +119,7 @@ fn trimmed(table: &Table) -> String {
     text
 }
 
-/// A name for people: text with control characters escaped.
+/// Formats a name for the terminal, with control characters escaped.
 pub fn name(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     if !text.chars().any(needs_escape) {
@@ -127,12 +128,12 @@ pub fn name(bytes: &[u8]) -> String {
     text.chars().map(|c| if needs_escape(c) { c.escape_default().to_string() } else { c.to_string() }).collect()
 }
 
-/// Controls, and marks that change the direction of what follows.
+/// Returns whether `c` is a control character or a Unicode mark that changes the text direction.
 fn needs_escape(c: char) -> bool {
     c.is_control() || matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// A name for programs, and its bytes in hexadecimal where it is not UTF-8.
+/// Returns a name as a string for JSON, and also its bytes in hexadecimal if it is not valid UTF-8.
 pub fn json_name(bytes: &[u8]) -> (Cow<'_, str>, Option<String>) {
     match String::from_utf8_lossy(bytes) {
         Cow::Borrowed(text) => (Cow::Borrowed(text), None),
@@ -140,12 +141,12 @@ pub fn json_name(bytes: &[u8]) -> (Cow<'_, str>, Option<String>) {
     }
 }
 
-/// A time for people and programs; `-` where there is none.
+/// Formats milliseconds since the Unix epoch as a UTC timestamp, or as `-` if `ms` is 0.
 pub fn time(ms: u64) -> String {
     if ms == 0 { "-".into() } else { Utc::from_ms(ms).to_string() }
 }
 
-/// Bytes for people: three digits and a unit, the exact number where it is small.
+/// Formats a size with three significant digits and a binary unit. A size below 1 KiB is exact.
 pub fn bytes(count: u64) -> String {
     const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     if count < 1024 {

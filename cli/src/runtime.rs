@@ -1,4 +1,4 @@
-//! What every long-running command needs of its process: a runtime, signals, and panics that end it.
+//! Sets up the process for long-running commands: the Tokio runtime, logging, signal handling and abort on panic.
 
 use anyhow::Context;
 use ozone_common::telemetry::{TelemetryConfig, flush_audit};
@@ -7,30 +7,33 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-/// LIMIT: threads for calls that wait for a disk.
+/// LIMIT: maximum number of threads for blocking disk I/O, before the additional threads for disk volumes.
 const BLOCKING_THREADS_MAX: usize = 256;
-/// Additional threads for each disk volume of a datanode: as many as reads may wait for one disk.
+/// Additional blocking threads for each disk volume of a datanode: one for each read that may wait for that disk.
 const THREADS_PER_VOLUME: usize = 32;
 
-/// A runtime with a thread per core. The process may open as many files as the system lets it: the usual limit of 1,024 is for programs that use `select`.
+/// Builds a runtime with one worker thread per core. Also raises the open file limit to the hard limit, because the
+/// usual soft limit of 1,024 exists only for programs that use `select`.
 pub fn build() -> anyhow::Result<Runtime> {
     build_for_volumes(0)
 }
 
-/// As [`build`], with enough blocking threads that busy disk volumes do not delay the reads of the others.
+/// Builds a runtime like [`build`], with enough blocking threads that a busy disk volume does not delay reads from the
+/// other volumes.
 pub fn build_for_volumes(volumes: usize) -> anyhow::Result<Runtime> {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
-        tracing::warn!(%error, "the limit on open files stays as it is");
+        tracing::warn!(%error, "failed to raise the open file limit");
     }
     Builder::new_multi_thread()
         .enable_all()
         .max_blocking_threads(BLOCKING_THREADS_MAX + THREADS_PER_VOLUME * volumes)
         .build()
-        .context("cannot start the runtime")
+        .context("failed to start the async runtime")
 }
 
-/// Starts logs. From then on a panic anywhere is logged and ends the process: a role that lost a task must not go on half.
+/// Initializes logging and installs a panic hook that logs the panic and aborts the process. A role must not keep
+/// running after one of its tasks has died.
 pub fn start_logs(telemetry: &TelemetryConfig) -> anyhow::Result<()> {
     ozone_common::telemetry::init(telemetry)?;
     let logged = std::panic::take_hook();
@@ -41,7 +44,7 @@ pub fn start_logs(telemetry: &TelemetryConfig) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Cancels the token at the first SIGTERM or SIGINT. Needs the runtime.
+/// Cancels `stop` at the first SIGTERM or SIGINT. Must be called inside the runtime.
 pub fn stop_on_signal(stop: &CancellationToken) -> anyhow::Result<()> {
     let (mut term, mut int) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let stop = stop.clone();
@@ -51,13 +54,14 @@ pub fn stop_on_signal(stop: &CancellationToken) -> anyhow::Result<()> {
             _ = int.recv() => "SIGINT",
             () = stop.cancelled() => return,
         };
-        tracing::info!(signal = name, "stopping");
+        tracing::info!(signal = name, "received a signal; shutting down");
         stop.cancel();
     });
     Ok(())
 }
 
-/// Ends what a process leaves behind. The runtime's own threads hold nothing that is not safe on disk by now.
+/// Shuts down the runtime and flushes the audit log. Does not wait for the runtime's threads, because all their data is
+/// already durable.
 pub fn finish(runtime: Runtime) {
     runtime.shutdown_background();
     flush_audit();

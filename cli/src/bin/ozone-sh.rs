@@ -1,6 +1,7 @@
-//! The program `ozone-sh`: hands over to the `ozone` beside it, under its own name, which makes that `ozone sh`.
+//! The `ozone-sh` binary. It executes the `ozone` binary in the same directory with `ozone-sh` as `argv[0]`, which
+//! makes that binary behave like `ozone sh`.
 //!
-//! A copy of the whole program under a second name would be linked twice, RocksDB included.
+//! This wrapper avoids linking the whole program, including RocksDB, a second time.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
@@ -9,12 +10,12 @@ fn main() -> ExitCode {
     let beside = match std::env::current_exe() {
         Ok(own) => own.with_file_name("ozone"),
         Err(error) => {
-            eprintln!("ozone-sh: cannot tell where this program is: {error}");
+            eprintln!("ozone-sh: failed to find the path of this executable: {error}");
             return ExitCode::FAILURE;
         }
     };
-    // Returns only where it failed.
+    // `exec` returns only if it fails.
     let error = Command::new(&beside).arg0("ozone-sh").args(std::env::args_os().skip(1)).exec();
-    eprintln!("ozone-sh: cannot start `{}`: {error}", beside.display());
+    eprintln!("ozone-sh: failed to execute `{}`: {error}", beside.display());
     ExitCode::FAILURE
 }

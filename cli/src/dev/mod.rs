@@ -1,4 +1,4 @@
-//! `ozone dev`: a whole cluster on this machine.
+//! `ozone dev`: runs a development cluster on this machine.
 
 mod start;
 mod status;
@@ -11,7 +11,7 @@ use clap::{Args, Subcommand};
 use ozone_cluster::{Ports, Spec};
 use ozone_server::{DATANODES_MAX, MANAGERS_MAX};
 
-/// Flags of `ozone dev`.
+/// The arguments of `ozone dev`.
 #[derive(Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct DevArgs {
@@ -23,13 +23,15 @@ pub struct DevArgs {
 
 #[derive(Subcommand)]
 enum DevCommand {
-    /// Stops the cluster of a folder and waits until it has ended.
+    /// Stop the development cluster and wait until its processes have exited
     Stop(HomeArgs),
-    /// Tells of each role whether it lives and serves. Exits with 0 where all do, 1 where some do not, 3 where nothing runs.
+    /// Show the process, addresses and health of each role
+    ///
+    /// The exit code is 0 if all roles are ready, 3 if no role is running, and 1 otherwise.
     Status {
         #[command(flatten)]
         home: HomeArgs,
-        /// As JSON.
+        /// Print the output as JSON
         #[arg(long)]
         json: bool,
     },
@@ -37,81 +39,82 @@ enum DevCommand {
 
 #[derive(Args)]
 struct HomeArgs {
-    /// The cluster's folder [default: ~/.ozone].
+    /// Data directory of the cluster [default: ~/.ozone]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
 }
 
-/// Starts a cluster: an OM, an SCM, datanodes and gateways for S3 and HDFS, in the foreground until Ctrl-C.
+/// The options for starting a development cluster.
 #[derive(Args)]
 struct StartArgs {
     #[command(flatten)]
     home: HomeArgs,
-    /// Members of the OM's group: 3 bear the loss of one, 5 of two [default: as at the last start, at first 1].
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(MANAGERS_MAX)))]
+    /// Number of OMs, from 1 to 7; 3 tolerate one failure and 5 tolerate two [default: the previous number, or 1]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=i64::from(MANAGERS_MAX)))]
     oms: Option<u32>,
-    /// Members of the SCM's group, likewise.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(MANAGERS_MAX)))]
+    /// Number of SCMs, from 1 to 7; 3 tolerate one failure and 5 tolerate two [default: the previous number, or 1]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=i64::from(MANAGERS_MAX)))]
     scms: Option<u32>,
-    /// How many datanodes [default: as at the last start, at first 3].
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(DATANODES_MAX)))]
+    /// Number of datanodes, from 1 to 64; cannot be reduced later [default: the previous number, or 3]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=i64::from(DATANODES_MAX)))]
     datanodes: Option<u32>,
-    /// Each role in a process of its own.
+    /// Run each role in a separate process instead of all roles in one
     #[arg(long)]
     processes: bool,
-    /// Returns once the cluster serves and leaves it running.
+    /// Run the cluster in the background, and return once it is ready
     #[arg(long)]
     detach: bool,
-    /// Serves S3 over TLS too, by a certificate of the cluster's own where the settings name none; kept for later starts.
+    /// Also serve S3 over TLS, at later starts too; the certificate is self-signed unless `s3.tls_certificate` is set
     #[arg(long)]
     tls: bool,
-    /// A further setting, such as `scm.stale_after=5s`; kept in the folder's `ozone.toml`; can be repeated.
+    /// Change a setting, such as `scm.stale_after=5s`, and save it in the cluster's `ozone.toml`; can be repeated
     #[arg(long, value_name = "SECTION.KEY=VALUE", value_parser = crate::role::parse_setting)]
     set: Vec<(String, String)>,
-    /// The process that `--detach` leaves behind.
+    /// Marks the background process that `--detach` starts.
     #[arg(long, hide = true)]
     detached: bool,
     #[command(flatten)]
     ports: PortArgs,
 }
 
-/// Ports of the roles. For each: 0 = any free one; without the flag, that of the last start. At a first start the S3 gateway
-/// takes its own and the others theirs where they are free.
+/// The ports of the roles. For each flag, 0 selects any free port, and the default is the port of the previous start.
+/// At the first start, the S3 gateway requires its default port, and the other listeners use theirs if they are free.
 #[derive(Args)]
-#[command(next_help_heading = "Ports (0 = any free one; otherwise as at the last start, at first the well-known ones)")]
+#[command(next_help_heading = "Ports (0 selects a free port; later starts reuse the same ports)")]
 struct PortArgs {
-    /// The S3 gateway [at first: 9878].
-    #[arg(long, value_name = "P")]
+    /// Port for S3 over HTTP [default: 9878]
+    #[arg(long, value_name = "PORT")]
     s3_port: Option<u16>,
-    /// The S3 gateway over TLS [at first: 9879].
-    #[arg(long, value_name = "P")]
+    /// Port for S3 over HTTPS, with --tls [default: 9879]
+    #[arg(long, value_name = "PORT")]
     s3_tls_port: Option<u16>,
-    /// Its metrics and health.
-    #[arg(long, value_name = "P")]
+    /// Port for the S3 gateway's metrics and health checks [default: 19878]
+    #[arg(long, value_name = "PORT")]
     s3_http_port: Option<u16>,
-    /// hdfs:// [at first: 8020].
-    #[arg(long, value_name = "P")]
+    /// Port for hdfs:// clients [default: 8020]
+    #[arg(long, value_name = "PORT")]
     hdfs_port: Option<u16>,
-    /// WebHDFS [at first: 14000].
-    #[arg(long, value_name = "P")]
+    /// Port for WebHDFS clients [default: 14000]
+    #[arg(long, value_name = "PORT")]
     webhdfs_port: Option<u16>,
-    /// The OM [at first: 9862].
-    #[arg(long, value_name = "P")]
+    /// RPC port of the first OM; additional OMs use free ports [default: 9862]
+    #[arg(long, value_name = "PORT")]
     om_port: Option<u16>,
-    /// Its metrics and health.
-    #[arg(long, value_name = "P")]
+    /// Port for the first OM's metrics and health checks [default: 9874]
+    #[arg(long, value_name = "PORT")]
     om_http_port: Option<u16>,
-    /// The SCM [at first: 9860].
-    #[arg(long, value_name = "P")]
+    /// RPC port of the first SCM; additional SCMs use free ports [default: 9860]
+    #[arg(long, value_name = "PORT")]
     scm_port: Option<u16>,
-    /// Its metrics and health.
-    #[arg(long, value_name = "P")]
+    /// Port for the first SCM's metrics and health checks [default: 9876]
+    #[arg(long, value_name = "PORT")]
     scm_http_port: Option<u16>,
-    /// The first datanode; the others take the ports after it.
-    #[arg(long, value_name = "P")]
+    /// Data port of the first datanode; the others use the next ports [default: 9859, and free ports for the others]
+    #[arg(long, value_name = "PORT")]
     datanode_port: Option<u16>,
-    /// Metrics and health of the first datanode, likewise.
-    #[arg(long, value_name = "P")]
+    /// Port for the first datanode's metrics and health checks; the others use the next ports [default: 9882, and free
+    /// ports for the others]
+    #[arg(long, value_name = "PORT")]
     datanode_http_port: Option<u16>,
 }
 
@@ -120,7 +123,9 @@ impl HomeArgs {
         match (&self.data, std::env::home_dir()) {
             (Some(path), _) => Ok(path.clone()),
             (None, Some(home)) => Ok(home.join(".ozone")),
-            (None, None) => anyhow::bail!("this user has no home folder: give a folder with --data"),
+            (None, None) => {
+                anyhow::bail!("the current user has no home directory; specify a data directory with --data")
+            }
         }
     }
 }

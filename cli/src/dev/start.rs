@@ -1,4 +1,4 @@
-//! Starting: in the foreground, or by a process that is left behind.
+//! Starts a development cluster, in the foreground or in a background process.
 
 use std::io::{self, Read, Write};
 use std::process::{Command, ExitCode, Stdio};
@@ -13,19 +13,21 @@ use tokio_util::sync::CancellationToken;
 use super::StartArgs;
 use crate::runtime;
 
-/// Starts this program again with the same flags, in a session of its own, and returns when the cluster serves or did not start.
+/// Runs this program again with the same arguments, in a new session. Returns once the cluster is ready or has failed
+/// to start.
 pub fn detach() -> anyhow::Result<ExitCode> {
-    let program = std::env::current_exe().context("cannot find this program's file")?;
+    let program = std::env::current_exe().context("failed to find the path of this executable")?;
     let mut child = Command::new(&program)
         .args(std::env::args_os().skip(1))
         .arg("--detached")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()
-        .with_context(|| format!("cannot start `{}`", program.display()))?;
-    // The child closes its end when it serves; what it wrote until then is for the user.
+        .with_context(|| format!("failed to execute `{}`", program.display()))?;
+    // The child prints the summary for the user and closes the pipe once the cluster is ready. If the start fails, the
+    // child prints nothing on stdout.
     let mut told = String::new();
-    child.stdout.take().expect("it was piped").read_to_string(&mut told)?;
+    child.stdout.take().expect("stdout is piped").read_to_string(&mut told)?;
     if told.is_empty() {
         let status = child.wait()?;
         return Ok(ExitCode::from(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)));
@@ -34,14 +36,14 @@ pub fn detach() -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Starts and serves until a signal.
+/// Starts the cluster and runs it until SIGTERM or SIGINT.
 pub fn run(args: &StartArgs) -> anyhow::Result<ExitCode> {
     ozone_server::keep_new_files_private();
     let spec = args.spec()?;
     if args.detached {
-        rustix::process::setsid().context("cannot begin a session")?;
+        rustix::process::setsid().context("failed to detach from the terminal (setsid)")?;
     }
-    let program = std::env::current_exe().context("cannot find this program's file")?;
+    let program = std::env::current_exe().context("failed to find the path of this executable")?;
     let runtime = runtime::build()?;
     let outcome = runtime.block_on(async {
         let env = Env::system();
@@ -57,11 +59,11 @@ pub fn run(args: &StartArgs) -> anyhow::Result<ExitCode> {
         show(&describe(&cluster, args));
         if args.detached {
             if args.processes {
-                return Ok(()); // the roles stay behind
+                return Ok(()); // The roles' processes keep running.
             }
             leave_terminal(cluster.home())?;
         }
-        cluster.run(stop, |lost| eprintln!("ozone dev: {lost}; the others go on")).await?;
+        cluster.run(stop, |lost| eprintln!("ozone dev: {lost}; the other roles keep running")).await?;
         Ok::<_, anyhow::Error>(())
     });
     runtime::finish(runtime);
@@ -77,29 +79,30 @@ fn begin_logs(home: &Home, settings: &Settings) -> Result<(), Error> {
     runtime::start_logs(&telemetry).map_err(|error| Error::Settings(format!("{error:#}")))
 }
 
-/// Gives the starter's terminal back: stdout and stderr go to a file from now on.
-#[expect(clippy::disallowed_methods, reason = "a log is not users' data")]
+/// Redirects stdout and stderr to a log file, which releases the terminal and the pipe to the parent process.
+#[expect(clippy::disallowed_methods, reason = "log files are not user data and do not go through `Disk`")]
 fn leave_terminal(home: &Home) -> anyhow::Result<()> {
     let path = home.log().join("ozone.err");
     let file = std::fs::OpenOptions::new().append(true).create(true).open(&path);
-    let file = file.with_context(|| format!("cannot open `{}`", path.display()))?;
+    let file = file.with_context(|| format!("failed to open `{}`", path.display()))?;
     rustix::stdio::dup2_stdout(&file)?;
     rustix::stdio::dup2_stderr(&file)?;
     Ok(())
 }
 
-/// Writes to stdout. Where nobody reads it the cluster serves all the same.
+/// Writes `text` to stdout. A failure is only logged, because the cluster must keep running if stdout is closed.
 fn show(text: &str) {
     let mut out = io::stdout().lock();
     if let Err(error) = out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
-        tracing::warn!(%error, "stdout cannot be written");
+        tracing::warn!(%error, "failed to write to stdout");
     }
 }
 
+/// Returns the summary that is printed once the cluster is ready: its endpoints, credentials and next steps.
 fn describe(cluster: &Cluster, args: &StartArgs) -> String {
     let (access, settings, home) = (cluster.access(), cluster.settings(), cluster.home());
     let datanodes = settings.dev.datanodes;
-    let mode = if args.processes { "each in a process of its own" } else { "in one process" };
+    let mode = if args.processes { "one process per role" } else { "all in one process" };
     let program = std::env::current_exe().map_or("ozone".into(), |path| path.display().to_string());
     let ozone = |verb: &str| format!("{program} dev {verb} --data {}", home.path().display());
     let (_, om_status) = settings.addresses(Role::Om(1));
@@ -107,7 +110,7 @@ fn describe(cluster: &Cluster, args: &StartArgs) -> String {
     let tls = access.tls_endpoint.as_ref().filter(|endpoint| **endpoint != access.s3_endpoint);
     let tls = tls.map_or_else(String::new, |endpoint| format!("\x20 S3 over TLS {endpoint}\n"));
     format!(
-        "O3 serves from {data}: OM, SCM, {datanodes} datanode{s} and gateways for S3 and HDFS, {mode}\n\
+        "O3 is running in {data}: OM, SCM, {datanodes} datanode{s}, S3 and HDFS gateways ({mode})\n\
          \n\
          \x20 S3          {s3}\n\
          {tls}\
@@ -120,6 +123,7 @@ fn describe(cluster: &Cluster, args: &StartArgs) -> String {
          \x20 processes   {pids}\n\
          \x20 logs        {log}\n\
          \n\
+         To create a bucket, run:\n\
          \x20 . {env}\n\
          \x20 aws --endpoint-url {s3} s3 mb s3://first\n\
          \n\

@@ -1,4 +1,4 @@
-//! How a cluster is.
+//! `ozone dev status`: shows the health of each role of a development cluster.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -12,14 +12,14 @@ use serde::Serialize;
 use crate::render::{self, Column, Output};
 use crate::runtime;
 
-/// Exit code where no process of the cluster runs.
+/// The exit code if no process of the cluster is running.
 const NOT_RUNNING: u8 = 3;
 
-/// One role, as JSON has it.
+/// The status of one role. This is also the JSON output.
 #[derive(Serialize)]
 struct RoleStatus {
     role: String,
-    /// `null` where it does not live.
+    /// `null` if the role is not running.
     pid: Option<u32>,
     address: String,
     http_address: String,
@@ -27,7 +27,7 @@ struct RoleStatus {
     health: String,
 }
 
-/// Tells it.
+/// Prints the status of each role of the cluster in the directory `data`.
 pub fn run(data: &Path, json: bool) -> anyhow::Result<ExitCode> {
     let env = Env::system();
     let home = Home::open(data, &env)?;

@@ -1,4 +1,4 @@
-//! Stopping.
+//! `ozone dev stop`: stops a development cluster.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -9,16 +9,20 @@ use ozone_common::env::Env;
 use crate::render::PEOPLE;
 use crate::runtime;
 
-/// Stops what runs in the folder.
+/// Stops the cluster in the directory `data`. Succeeds if the cluster is already stopped.
 pub fn run(data: &Path) -> anyhow::Result<ExitCode> {
     let home = Home::open(data, &Env::system())?;
     if !home.is_running()? {
-        PEOPLE.line(format_args!("no cluster runs in {}", home.path().display()))?;
+        PEOPLE.line(format_args!("no cluster is running in {}", home.path().display()))?;
         return Ok(ExitCode::SUCCESS);
     }
     let pids = home.pids()?;
     let running: Vec<String> = pids.alive().map(|(role, process)| format!("{role}={}", process.pid)).collect();
-    anyhow::ensure!(!running.is_empty(), "the cluster of `{}` is starting; try again", home.path().display());
+    anyhow::ensure!(
+        !running.is_empty(),
+        "the cluster in `{}` is still starting; try again in a moment",
+        home.path().display()
+    );
     runtime::build()?.block_on(stop(&pids))?;
     PEOPLE.line(format_args!("stopped {}", running.join(" ")))?;
     Ok(ExitCode::SUCCESS)

@@ -1,4 +1,4 @@
-//! One role of a cluster in this process, until SIGTERM or SIGINT.
+//! Runs one server role in this process until SIGTERM or SIGINT.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -14,38 +14,46 @@ use tokio_util::sync::CancellationToken;
 use crate::render::PEOPLE;
 use crate::runtime;
 
-/// Flags of a role's command.
+/// The arguments of `ozone om`, `ozone scm`, `ozone datanode`, `ozone s3g` and `ozone httpfs`.
 #[derive(Args)]
 pub struct RoleArgs {
-    /// The settings file. What is absent from it has a default.
+    /// Settings file, in TOML; `ozone config default` lists all settings and their defaults
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
-    /// A setting that wins over the file and the environment, such as `om.rpc_bind=127.0.0.1:9862`; can be repeated.
+    /// Override a setting of the file or the environment, such as `om.rpc_bind=127.0.0.1:9862`; can be repeated
     #[arg(long, value_name = "SECTION.KEY=VALUE", value_parser = parse_setting)]
     set: Vec<(String, String)>,
-    /// Prepare an empty folder to found the group, or to join it if a configured member has one, and exit (om, scm)
+    /// Initialize an empty data directory and exit (OM and SCM only)
+    ///
+    /// If a configured member already belongs to a Raft group, this member joins that group when it starts. Otherwise
+    /// the configured members create a new group.
     #[arg(long, conflicts_with = "bootstrap")]
     init: bool,
-    /// With --init: found the group now, even if unreachable members may have one or the cluster remembers one
+    /// With --init, create a new group now, unless a reachable member already has one
+    ///
+    /// Skips the checks that prevent a second group: waiting for unreachable members, and checking whether the rest of
+    /// the cluster has a record of an earlier group.
     #[arg(long, requires = "init")]
     force: bool,
-    /// Make this stopped member the only voter of its group after the others lost their data, and exit (om, scm)
+    /// Make this stopped member the only voter of its group and exit (OM and SCM only)
+    ///
+    /// Use this only if the other members have lost their data. All members must be stopped.
     #[arg(long, conflicts_with = "init")]
     recover: bool,
-    /// Joins the group whose members the settings name, where the folder is empty (om, scm)
+    /// Join the existing group of the configured members if the data directory is empty (OM and SCM only)
     #[arg(long)]
     bootstrap: bool,
 }
 
-/// Splits `section.key=value`.
+/// Splits `section.key=value` into the setting's name and its value.
 pub fn parse_setting(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if name.contains('.') => Ok((name.to_owned(), value.to_owned())),
-        _ => Err(format!("`{text}` is not of the form section.key=value")),
+        _ => Err(format!("invalid setting `{text}`: expected SECTION.KEY=VALUE")),
     }
 }
 
-/// Runs the role.
+/// Runs the role, or only initializes or recovers its data directory if `--init` or `--recover` is given.
 pub fn run(role: Role, args: &RoleArgs) -> anyhow::Result<ExitCode> {
     ozone_server::keep_new_files_private();
     let file = Some(args.config.clone());
@@ -53,7 +61,8 @@ pub fn run(role: Role, args: &RoleArgs) -> anyhow::Result<ExitCode> {
     let secret_file = &settings.cluster.secret_file;
     let secret = load_secret(secret_file).with_context(|| {
         format!(
-            "every role of a cluster needs the same secret file; `ozone init --config {}` makes a new cluster's",
+            "failed to load the cluster secret (copy it from another machine of the cluster, or create a new cluster \
+             with `ozone init --config {}`)",
             args.config.display()
         )
     })?;
@@ -73,11 +82,11 @@ pub fn run(role: Role, args: &RoleArgs) -> anyhow::Result<ExitCode> {
     let outcome = runtime.block_on(async {
         let asked = CancellationToken::new();
         runtime::stop_on_signal(&asked)?;
-        // A role that fails cancels its own token only.
+        // A role that fails cancels only this child token, which distinguishes a failure from a requested shutdown.
         let stop = asked.child_token();
         let ended = start_role(role, settings, secret, Env::system(), stop).await?;
         ended.await.map_err(|error| anyhow::anyhow!("{role}: {error}"))?;
-        anyhow::ensure!(asked.is_cancelled(), "{role} stopped by itself; its log says why");
+        anyhow::ensure!(asked.is_cancelled(), "{role} stopped unexpectedly; see its log for the cause");
         Ok(ExitCode::SUCCESS)
     });
     runtime::finish(runtime);

@@ -17,32 +17,32 @@ use crate::{Error, Role, Settings};
 /// The maximum time to wait for the other manager to report whether a group already exists.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Identity and secret of a new cluster.
+/// Generates the random ID and secret of a new cluster.
 pub fn new_secret(env: &Env) -> ClusterSecret {
     let mut bytes = [0; 32];
     env.rng.fill(&mut bytes);
     ClusterSecret::new(ClusterId::random(&*env.rng), bytes)
 }
 
-/// Makes the folder of the first member of a role's group; one that is there stays as it is.
+/// Creates a manager's data directory as the first member of a new group. An existing directory is not changed.
 ///
 /// # Errors
-/// A role that has no group, or [`Error::Role`] in the role's own words.
+/// Returns [`Error::Role`] if the role is not an OM or an SCM, or if the directory cannot be initialized.
 pub fn found_group(role: Role, settings: &Settings, secret: &ClusterSecret, env: &Env) -> Result<(), Error> {
     let made = match role {
         Role::Om(_) => ozone_om::init(&settings.om, secret, env),
         Role::Scm(_) => ozone_scm::init(&settings.scm, secret, env),
         Role::Datanode(_) | Role::S3g | Role::Httpfs => {
-            Err(ozone_common::Error::invalid("it belongs to no group that could be founded"))
+            Err(ozone_common::Error::invalid("only an OM or an SCM has a Raft group to initialize"))
         }
     };
     made.map_err(|error| Error::role(role.to_string(), error.message))
 }
 
-/// Prepares a manager's empty folder without founding a second group. Returns a sentence for the admin.
+/// Initializes a manager's empty data directory without creating a second group. Returns a message for the admin.
 ///
 /// # Errors
-/// A role that has no group, or [`Error::Role`] in the role's own words.
+/// Returns [`Error::Role`] if the role is not an OM or an SCM, or if the initialization fails.
 pub async fn init_member(
     role: Role,
     settings: &Settings,
@@ -58,15 +58,15 @@ pub async fn init_member(
     let made = match role {
         Role::Om(_) => ozone_om::init_member(&settings.om, secret, env, founding).await,
         Role::Scm(_) => ozone_scm::init_member(&settings.scm, secret, env, founding).await,
-        _ => Err(ozone_common::Error::invalid("it belongs to no group that could be founded")),
+        _ => Err(ozone_common::Error::invalid("only an OM or an SCM has a Raft group to initialize")),
     };
     made.map_err(|error| Error::role(role.to_string(), error.message))
 }
 
-/// Makes a stopped manager the only voter of its group. Returns a sentence for the admin.
+/// Makes a stopped manager the only voter of its group. Returns a message for the admin.
 ///
 /// # Errors
-/// A role that has no group, or [`Error::Role`] in the role's own words.
+/// Returns [`Error::Role`] if the role is not an OM or an SCM, or if the recovery fails.
 pub async fn recover_group(
     role: Role,
     settings: &Settings,
@@ -76,24 +76,25 @@ pub async fn recover_group(
     let made = match role {
         Role::Om(_) => ozone_om::recover(&settings.om, secret, env).await,
         Role::Scm(_) => ozone_scm::recover(&settings.scm, secret, env).await,
-        _ => Err(ozone_common::Error::invalid("it belongs to no group that could be recovered")),
+        _ => Err(ozone_common::Error::invalid("only an OM or an SCM has a Raft group to recover")),
     };
     made.map_err(|error| Error::role(role.to_string(), error.message))
 }
 
-/// Fills the key-space manager of these settings, which must not run, with many keys.
+/// Bulk-loads keys into the OM that `settings` describes. The OM must be stopped.
 ///
 /// # Errors
-/// [`Error::Role`] in the role's own words; the state is as before then.
+/// Returns [`Error::Role`] if the load fails. The OM's state is then unchanged.
 pub async fn fill_om(settings: &Settings, secret: &ClusterSecret, env: &Env, fill: Fill<'_>) -> Result<(), Error> {
     let filled = ozone_om::bulk::fill(&settings.om, secret, env, fill).await;
     filled.map_err(|error| Error::role(Role::Om(1).to_string(), error.message))
 }
 
-/// Returns whether the other manager holds a mark of this manager's group. One that does not answer holds none.
+/// Returns whether the other manager (the SCM for an OM, and the OM for an SCM) stores a high-water mark of this
+/// manager's group. Returns false if the other manager does not respond.
 async fn is_group_known(role: Role, settings: &Settings, secret: &ClusterSecret, env: &Env) -> Result<bool, Error> {
     let oms = if settings.om.members.is_empty() { &settings.client.om_addresses } else { &settings.om.members };
-    // With the secret, a manager of another cluster at one of these addresses is not taken for ours.
+    // Authenticating with the secret ensures that a manager of another cluster at one of these addresses is ignored.
     let config = Config::new(oms.clone(), Identity::Gateway(secret.clone()));
     let config = Config { scm_addresses: settings.om.scm_addresses.clone(), ..config };
     let client = Client::connect(config, env.clone()).map_err(|error| Error::role("client", error))?;

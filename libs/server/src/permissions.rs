@@ -51,7 +51,7 @@ fn restrict(path: &Path) -> io::Result<()> {
     if metadata.is_dir() {
         for entry in fs::read_dir(path)? {
             match restrict(&entry?.path()) {
-                // The running role deleted it meanwhile.
+                // The running role deleted the entry during the walk.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 restricted => outcome = outcome.and(restricted),
             }

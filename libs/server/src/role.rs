@@ -1,16 +1,19 @@
-//! The roles of a cluster on one machine, in the order in which they start.
+//! The server roles, and the names of their instances in a development cluster.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// One of them. Its name is that of its folder, its log and its entry in `OZONE_PIDS`.
+/// One instance of a role. The variants are in startup order.
+///
+/// The `Display` form, such as `om2` or `dn1`, names the instance's directory, its log file and its entry in
+/// `OZONE_PIDS`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Role {
-    /// A member of the container manager, from 1.
+    /// A member of the SCM group, numbered from 1.
     Scm(u32),
-    /// A member of the key-space manager, from 1.
+    /// A member of the OM group, numbered from 1.
     Om(u32),
-    /// A datanode, from 1.
+    /// A datanode, numbered from 1.
     Datanode(u32),
     /// The S3 gateway.
     S3g,
@@ -18,25 +21,25 @@ pub enum Role {
     Httpfs,
 }
 
-/// How many of each role that there can be several of.
+/// The number of instances of each role that can have more than one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Counts {
-    /// Members of the key-space manager.
+    /// Number of OMs.
     pub oms: u32,
-    /// Members of the container manager.
+    /// Number of SCMs.
     pub scms: u32,
-    /// Datanodes.
+    /// Number of datanodes.
     pub datanodes: u32,
 }
 
 impl Role {
-    /// Every role of a cluster of that size.
+    /// Returns all role instances of a cluster with the given counts, in startup order.
     pub fn all(counts: Counts) -> impl Iterator<Item = Self> {
         let managers = (1..=counts.scms).map(Self::Scm).chain((1..=counts.oms).map(Self::Om));
         managers.chain((1..=counts.datanodes).map(Self::Datanode)).chain([Self::S3g, Self::Httpfs])
     }
 
-    /// The program's subcommand that runs it.
+    /// Returns the `ozone` subcommand that runs this role.
     pub const fn command(self) -> &'static str {
         match self {
             Self::Scm(_) => "scm",
@@ -52,7 +55,7 @@ impl fmt::Display for Role {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Datanode(n) => write!(f, "dn{n}"),
-            // The first is called as the only one of a small cluster is.
+            // The first OM and the first SCM have no number, so their names do not depend on the size of the group.
             Self::Om(n @ 2..) | Self::Scm(n @ 2..) => write!(f, "{}{n}", self.command()),
             role => f.write_str(role.command()),
         }
@@ -72,9 +75,8 @@ impl FromStr for Role {
             "om" => Ok(Self::Om(1)),
             "s3g" => Ok(Self::S3g),
             "httpfs" => Ok(Self::Httpfs),
-            _ => {
-                several().ok_or_else(|| format!("`{text}` is no role: om, om2, scm, scm2, s3g, httpfs, dn1, dn2 … are"))
-            }
+            _ => several()
+                .ok_or_else(|| format!("unknown role `{text}`: expected om, omN, scm, scmN, dnN, s3g or httpfs")),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The settings file `ozone.toml`: a section per role, and what they share.
+//! The settings file `ozone.toml`, which has one section per role and several shared sections.
 
 use std::path::{Path, PathBuf};
 
@@ -11,44 +11,46 @@ use serde::{Deserialize, Serialize};
 use crate::Error;
 use crate::role::{Counts, Role};
 
-/// LIMIT: members of the key-space manager, and of the container manager, on one machine.
+/// LIMIT: maximum number of OMs, and of SCMs, in a development cluster.
 pub const MANAGERS_MAX: u32 = 7;
-/// LIMIT: disk volumes of a datanode.
+/// LIMIT: maximum number of disk volumes per datanode in a development cluster.
 const VOLUMES_MAX: u32 = 64;
-/// LIMIT: datanodes of a cluster on one machine.
+/// LIMIT: maximum number of datanodes in a development cluster.
 pub const DATANODES_MAX: u32 = 64;
 
-/// A whole settings file. A role reads its own section and the shared ones; the others are checked for slips all the same.
+/// The contents of a settings file. A role uses only its own section and the shared sections, but validates all of
+/// them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {
-    /// Which cluster this is.
+    /// The identity of the cluster. Shared by all roles.
     pub cluster: ClusterConfig,
-    /// Who may connect from where.
+    /// Authentication of connections. Shared by all roles.
     pub security: SecurityConfig,
-    /// Logs and audit trail.
+    /// Logging and the audit log. Shared by all roles.
     pub telemetry: TelemetryConfig,
-    /// The key-space manager.
+    /// The Ozone Manager (OM), which stores the namespace.
     pub om: ozone_om::Config,
-    /// The container manager.
+    /// The Storage Container Manager (SCM), which tracks datanodes, and places and repairs containers.
     pub scm: ozone_scm::Config,
-    /// A datanode.
+    /// The datanode, which stores container replicas on its disks.
     pub datanode: ozone_datanode::Config,
     /// The S3 gateway.
     pub s3: ozone_s3_gateway::Config,
-    /// The filesystem gateway.
+    /// The filesystem gateway, which serves HDFS and WebHDFS clients.
     pub fs: ozone_fs_gateway::Config,
-    /// How tools reach the cluster.
+    /// The connection that command-line tools such as `ozone sh` and `ozone admin` make to the cluster.
     pub client: ClientConfig,
-    /// What `ozone dev` remembers; roles pass it over.
+    /// The layout that `ozone dev` saves between starts. The roles ignore this section.
     pub dev: DevConfig,
 }
 
-/// The section `cluster`.
+/// The `[cluster]` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterConfig {
-    /// The file with the cluster's identity and secret, the same on every machine of the cluster.
+    /// Path of the file with the cluster's ID and secret, which `ozone init` creates. Every machine of the cluster
+    /// needs a copy of the same file.
     pub secret_file: PathBuf,
 }
 
@@ -58,15 +60,15 @@ impl Default for ClusterConfig {
     }
 }
 
-/// The section `client`: how tools reach the cluster.
+/// The `[client]` section, which tells command-line tools how to connect to the cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClientConfig {
-    /// Members of the key-space manager.
+    /// RPC addresses of the OMs, each as `host:port`.
     pub om_addresses: Vec<String>,
-    /// Members of the container manager.
+    /// RPC addresses of the SCMs, each as `host:port`.
     pub scm_addresses: Vec<String>,
-    /// Sizes and times of the data path.
+    /// Buffer sizes and timeouts for the tools' reads from and writes to datanodes.
     pub tuning: Tuning,
 }
 
@@ -77,29 +79,31 @@ impl Default for ClientConfig {
     }
 }
 
-/// The section `dev`: roles of a cluster on one machine of which there are several, which differ in addresses only.
+/// The `[dev]` section: the number of instances of each role in a development cluster, and their addresses. The
+/// instances of a role share all other settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DevConfig {
-    /// Members of the key-space manager.
+    /// Number of OMs.
     pub oms: u32,
-    /// `om.rpc_bind` of the second and further ones,
+    /// The `om.rpc_bind` of each OM after the first.
     pub om_rpc_binds: Vec<String>,
-    /// and their `om.http_bind`.
+    /// The `om.http_bind` of each OM after the first.
     pub om_http_binds: Vec<String>,
-    /// Members of the container manager.
+    /// Number of SCMs.
     pub scms: u32,
-    /// `scm.rpc_bind` of the second and further ones,
+    /// The `scm.rpc_bind` of each SCM after the first.
     pub scm_rpc_binds: Vec<String>,
-    /// and their `scm.http_bind`.
+    /// The `scm.http_bind` of each SCM after the first.
     pub scm_http_binds: Vec<String>,
-    /// Datanodes.
+    /// Number of datanodes.
     pub datanodes: u32,
-    /// Disk volumes of each datanode: folders `volume`, `volume2` … in its own.
+    /// Number of disk volumes per datanode. They are the subdirectories `volume`, `volume2` and so on of the datanode's
+    /// directory.
     pub volumes: u32,
-    /// `datanode.data_bind` of each datanode.
+    /// The `datanode.data_bind` of each datanode.
     pub datanode_data_binds: Vec<String>,
-    /// `datanode.http_bind` of each.
+    /// The `datanode.http_bind` of each datanode.
     pub datanode_http_binds: Vec<String>,
 }
 
@@ -121,23 +125,24 @@ impl Default for DevConfig {
 }
 
 impl DevConfig {
-    /// How many of each there are.
+    /// Returns the number of instances of each role.
     pub const fn counts(&self) -> Counts {
         Counts { oms: self.oms, scms: self.scms, datanodes: self.datanodes }
     }
 }
 
-/// The `n`-th of addresses, from 1, whose first stands apart.
+/// Returns the address of member `n`, counted from 1. `others` has the addresses of the members after the first.
 fn nth(first: &str, further: &[String], n: u32) -> String {
     let further = (n as usize).checked_sub(2).and_then(|at| further.get(at));
     further.map_or(first, String::as_str).to_owned()
 }
 
 impl Settings {
-    /// Reads defaults, file, environment and flags, in this order, and checks the result. Relative paths are those of the file's folder.
+    /// Loads and validates the settings. Flags override the environment, which overrides the file, which overrides the
+    /// defaults. Relative paths are resolved against the directory of the file.
     ///
     /// # Errors
-    /// One line that names the setting, where it stands, and what would be right.
+    /// Returns a one-line error that names the invalid setting, its source and the expected value.
     pub fn load(sources: &Sources) -> Result<Self, Error> {
         let mut settings: Self = load(sources)?;
         let folder = sources.file.as_deref().and_then(Path::parent).unwrap_or(Path::new(""));
@@ -167,16 +172,17 @@ impl Settings {
         Ok(settings)
     }
 
-    /// What the key-space manager or the container manager that is started with these does where its folder is empty: it `joins` its group, or refuses, since the disk may not be mounted.
+    /// Sets the behavior of an OM or SCM whose data directory is empty at startup. If `bootstrap` is true, the manager
+    /// joins its group. Otherwise it fails to start, because its disk may just not be mounted.
     pub fn begin(&mut self, joins: bool) {
         let beginning = if joins { Beginning::Join } else { Beginning::Known };
         (self.om.beginning, self.scm.beginning) = (beginning, beginning);
     }
 
-    /// Checks every section.
+    /// Validates every section.
     ///
     /// # Errors
-    /// The first that is wrong.
+    /// Returns [`Error::Settings`] for the first invalid setting.
     pub fn validate(&self) -> Result<(), Error> {
         let wrong = |error: ozone_common::Error| Error::Settings(error.message.to_string());
         self.om.validate().map_err(wrong)?;
@@ -186,19 +192,20 @@ impl Settings {
         self.fs.validate().map_err(wrong)?;
         for (name, count) in [("dev.oms", self.dev.oms), ("dev.scms", self.dev.scms)] {
             if !(1..=MANAGERS_MAX).contains(&count) {
-                return Err(Error::Settings(format!("{name}: 1 to {MANAGERS_MAX} are possible")));
+                return Err(Error::Settings(format!("{name} must be between 1 and {MANAGERS_MAX}")));
             }
         }
         if !(1..=DATANODES_MAX).contains(&self.dev.datanodes) {
-            return Err(Error::Settings(format!("dev.datanodes: 1 to {DATANODES_MAX} are possible")));
+            return Err(Error::Settings(format!("dev.datanodes must be between 1 and {DATANODES_MAX}")));
         }
         if !(1..=VOLUMES_MAX).contains(&self.dev.volumes) {
-            return Err(Error::Settings(format!("dev.volumes: 1 to {VOLUMES_MAX} are possible")));
+            return Err(Error::Settings(format!("dev.volumes must be between 1 and {VOLUMES_MAX}")));
         }
         Ok(())
     }
 
-    /// The settings of one member of the key-space manager of a cluster on one machine whose folder is `home`. All but the first join it.
+    /// Returns the settings of OM `n` in the development cluster whose directory is `home`. In a group of several, a
+    /// member with an empty directory joins the group.
     pub(crate) fn om(&self, n: u32, home: &Path) -> ozone_om::Config {
         ozone_om::Config {
             data: home.join(Role::Om(n).to_string()),
@@ -209,7 +216,8 @@ impl Settings {
         }
     }
 
-    /// The same for the container manager.
+    /// Returns the settings of SCM `n` in the development cluster whose directory is `home`. In a group of several, a
+    /// member with an empty directory joins the group.
     pub(crate) fn scm(&self, n: u32, home: &Path) -> ozone_scm::Config {
         ozone_scm::Config {
             data: home.join(Role::Scm(n).to_string()),
@@ -220,7 +228,7 @@ impl Settings {
         }
     }
 
-    /// The settings of one datanode of a cluster on one machine whose folder is `home`.
+    /// Returns the settings of datanode `n` in the development cluster whose directory is `home`.
     pub(crate) fn datanode(&self, n: u32, home: &Path) -> ozone_datanode::Config {
         let nth =
             |binds: &[String], default: &str| binds.get(n as usize - 1).cloned().unwrap_or_else(|| default.to_owned());
@@ -235,7 +243,8 @@ impl Settings {
         }
     }
 
-    /// The settings of one role of a cluster on one machine whose folder is `home`.
+    /// Returns a copy of the settings in which the section of `role` has that instance's directory and addresses.
+    /// `home` is the directory of the development cluster.
     pub(crate) fn of(&self, role: Role, home: &Path) -> Self {
         let mut settings = self.clone();
         match role {
@@ -247,7 +256,7 @@ impl Settings {
         settings
     }
 
-    /// Where a role of a cluster on one machine serves its clients, and its status.
+    /// Returns the client address and the status (HTTP) address of a role in a development cluster.
     pub fn addresses(&self, role: Role) -> (String, String) {
         match role {
             Role::Om(n) => {

@@ -10,12 +10,14 @@ use tokio_util::sync::CancellationToken;
 use crate::permissions::{data_directories, restrict_or_warn};
 use crate::{Error, Role, Settings};
 
+/// A future that completes when a role has stopped.
 type Join = BoxFuture<'static, Result<(), ozone_common::Error>>;
 
-/// Starts one role on this runtime, with its own section of the settings. The future that comes back ends when the role has.
+/// Starts one role on the current runtime, with its section of the settings. The returned future completes when the
+/// role has stopped.
 ///
 /// # Errors
-/// [`Error::Role`] in the role's own words.
+/// Returns [`Error::Role`] if the role fails to start.
 pub async fn start_role(
     role: Role,
     settings: Settings,
@@ -47,8 +49,8 @@ pub async fn start_role(
             Box::pin(handle.join())
         }
     };
-    // ORDER: after the role accepted its directories, so that a mistyped path is left alone. The role does not wait,
-    // because a volume may be large or its disk may hang.
+    // ORDER: permissions change only after the role has accepted its directories, so that a mistyped path is not
+    // modified. The role does not wait for the change, because a volume may be large or its disk may hang.
     tokio::task::spawn_blocking(move || {
         for (directory, _) in directories.iter().filter(|(directory, identity)| directory.join(identity).exists()) {
             restrict_or_warn(directory);

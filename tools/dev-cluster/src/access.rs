@@ -1,4 +1,4 @@
-//! The last steps of a start: the cluster can take a write, and the user who started it has a key.
+//! The last steps of a start: waits until the cluster accepts writes, and gets S3 credentials for the current user.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -20,16 +20,17 @@ use crate::health::{Health, ask};
 use crate::home::Home;
 use crate::user::invoking_user;
 
-/// How long a start may take before it is given up; a large log takes a while to replay.
+/// Maximum time for the roles to become ready. Replaying a large Raft log can take a while.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long datanodes that have finished starting may take to register before the cluster serves without them.
+/// Maximum time for started datanodes to register. After this time, the cluster starts without the missing ones.
 const ALL_NODES_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a manager may take before its group is asked whether it belongs to it.
+/// Interval between checks of whether a manager that is not ready was decommissioned or rolled back. Also the timeout
+/// for the requests of these checks.
 const MEMBER_PATIENCE: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(5);
 
-/// Waits until every manager votes in its group and is ready, the gateways are ready, and the datanodes have
-/// registered. `alive` fails if a role has ended.
+/// Waits until every manager is a voter in its group and is ready, the gateways are ready, and the datanodes have
+/// registered. `check_alive` is called at each poll and must fail if a role has exited.
 pub(crate) async fn ready(
     home: &Home,
     settings: &Settings,
@@ -45,7 +46,8 @@ pub(crate) async fn ready(
         loop {
             let health = ask(&status).await;
             alive()?;
-            // ORDER: before the group is asked, because a member that has yet to join is missing from it too.
+            // ORDER: read this before querying the group, because a member that has not joined yet is also missing from
+            // the group, and would be mistaken for a decommissioned one.
             let joined = has_joined(role, home, cluster, env);
             // A datanode has started once it responds; its registration is awaited below.
             let is_started = matches!((role, &health), (Role::Datanode(_), Health::Waiting(_)));
@@ -54,7 +56,7 @@ pub(crate) async fn ready(
             }
             if joined && Instant::now() > look {
                 if was_removed(&client, role, &address).await {
-                    tracing::warn!(%role, "it was taken out of its group: the cluster goes on without it");
+                    tracing::warn!(%role, "the member was removed from its group; starting the cluster without it");
                     break;
                 }
                 if matches!(health, Health::Waiting(_))
@@ -67,7 +69,11 @@ pub(crate) async fn ready(
                 look = Instant::now() + MEMBER_PATIENCE;
             }
             if started.elapsed() > READY_TIMEOUT {
-                let what = if joined { format!("{role} {health}") } else { format!("{role} has not joined: {health}") };
+                let what = if joined {
+                    format!("{role} {health}")
+                } else {
+                    format!("{role} has not joined its group: {health}")
+                };
                 return Err(Error::TooLate { what, seconds: READY_TIMEOUT.as_secs(), log: home.log() });
             }
             tokio::time::sleep(POLL).await;
@@ -89,7 +95,7 @@ pub(crate) async fn ready(
     };
     client.shutdown().await;
     if healthy < wanted {
-        tracing::warn!(healthy, wanted, "datanodes are missing; the cluster serves without them");
+        tracing::warn!(healthy, wanted, "some datanodes did not register in time; starting the cluster without them");
     }
     if healthy == 0 {
         let what = "no datanode registered".to_owned();
@@ -98,19 +104,21 @@ pub(crate) async fn ready(
     Ok(())
 }
 
-/// Whether a manager has recorded in its folder that it became a voter. True for roles that have no group.
+/// Returns whether a manager has recorded in its data directory that it became a voter. Returns true for roles that
+/// have no group.
 fn has_joined(role: Role, home: &Home, cluster: ClusterId, env: &Env) -> bool {
     let label = match role {
         Role::Om(_) => "OM",
         Role::Scm(_) => "SCM",
         Role::Datanode(_) | Role::S3g | Role::Httpfs => return true,
     };
-    // If the folder cannot be read, the role itself fails with the reason.
+    // If the directory cannot be read, the role itself fails and reports the reason.
     let identity = ozone_consensus::identity::load(env, &home.file(&role.to_string()), label, cluster);
     identity.is_ok_and(|identity| identity.is_some_and(|identity| !identity.joining))
 }
 
-/// Returns the cause if a manager reports that it started on older state. A manager that does not answer reports none.
+/// Returns the cause if a manager reports that it started on older state. Returns `None` if there is no rollback or a
+/// manager does not respond.
 async fn rollback_cause(client: &Client) -> Option<String> {
     let context = CallContext::new("ozone-dev", None, MEMBER_PATIENCE);
     let scm = client.scm().ok()?.rollback_status(&context, RollbackStatus {}).await.ok()?.scm_behind;
@@ -119,7 +127,8 @@ async fn rollback_cause(client: &Client) -> Option<String> {
     Some(cause).filter(|cause| !cause.is_empty())
 }
 
-/// Whether a manager's group goes on without it, as `admin om|scm decommission` makes it. Not known is no.
+/// Returns whether a manager was removed from its group, as by `ozone admin om|scm decommission`. Returns false if the
+/// group has no leader or does not respond.
 async fn was_removed(client: &Client, role: Role, address: &str) -> bool {
     let context = CallContext::new("ozone-dev", None, MEMBER_PATIENCE);
     let describe = GroupCommand { command: Some(Command::Describe(Empty {})) };
@@ -136,7 +145,7 @@ async fn was_removed(client: &Client, role: Role, address: &str) -> bool {
     })
 }
 
-/// Gets the user's access key, making it at the first start, and writes `cluster.env`.
+/// Gets the current user's S3 credentials, creating them at the first start, and writes `cluster.env`.
 pub(crate) async fn grant(home: &Home, settings: &Settings, env: &Env, pids: String) -> Result<Access, Error> {
     let user = invoking_user();
     let client = connect(settings, env)?;
@@ -169,7 +178,7 @@ pub(crate) async fn grant(home: &Home, settings: &Settings, env: &Env, pids: Str
     Ok(access)
 }
 
-/// `Home` takes only paths that are text.
+/// Converts a path to a string. No information is lost, because `Home` accepts only UTF-8 paths.
 fn path_text(path: PathBuf) -> String {
     path.to_string_lossy().into_owned()
 }

@@ -1,4 +1,4 @@
-//! Each role in a process of its own.
+//! Runs each role in a separate child process.
 
 use std::fs::File;
 use std::path::Path;
@@ -16,10 +16,11 @@ use crate::home::{Home, Lock};
 use crate::processes::{Pids, Process};
 use crate::start::STOP_ORDER;
 
-/// LIMIT: how long one role may take to end before it is killed; its state is safe in any case, as after a crash.
+/// LIMIT: time for one role to stop. `stop` kills a process after four times this long, which is safe because every
+/// role recovers from a crash.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The command that runs one role of the cluster in `home`, logging into its folder.
+/// Returns the command that runs one role of the cluster in `home` and logs to the cluster's log directory.
 pub fn role_command(program: &Path, home: &Home, settings: &Settings, role: Role) -> std::process::Command {
     let mut command = std::process::Command::new(program);
     command.arg(role.command()).arg("--config").arg(home.settings());
@@ -62,18 +63,18 @@ pub fn role_command(program: &Path, home: &Home, settings: &Settings, role: Role
     command
 }
 
-/// A role's process.
+/// The child process of one role.
 struct Started {
     role: Role,
     process: Process,
     child: Child,
 }
 
-/// The processes of a cluster.
+/// The child processes of a cluster.
 pub(crate) struct Children(Vec<Started>);
 
 impl Children {
-    /// Starts all roles. They hold the cluster's lock from now on, each for itself.
+    /// Starts all roles. Each child inherits the cluster's lock, so the lock is held until the last child exits.
     pub(crate) fn start(program: &Path, home: &Home, settings: &Settings, lock: &Lock) -> Result<Self, Error> {
         let mut this = Self(Vec::new());
         lock.inherit(true)?;
@@ -91,12 +92,12 @@ impl Children {
         }
     }
 
-    /// Role and process of each.
+    /// Returns the process of each role.
     pub(crate) fn pids(&self) -> Pids {
         Pids(self.0.iter().map(|started| (started.role.to_string(), started.process)).collect())
     }
 
-    /// Fails where one has ended, with its last words.
+    /// Fails if a process has exited. The error contains the last line that the process wrote to stderr.
     pub(crate) fn check(&mut self, home: &Home) -> Result<(), Error> {
         for started in &mut self.0 {
             let status = started.child.try_wait().map_err(|error| Error::role(started.role.to_string(), error))?;
@@ -107,7 +108,8 @@ impl Children {
         Ok(())
     }
 
-    /// Waits until every process has ended, telling `ended` of each; a cluster goes on without one of them.
+    /// Waits until all processes have exited, and calls `on_failure` for each one that fails. The other processes keep
+    /// running after a failure.
     pub(crate) async fn wait(&mut self, home: &Home, mut ended: impl FnMut(String)) {
         while !self.0.is_empty() {
             let waits = self.0.iter_mut().map(|started| Box::pin(started.child.wait()));
@@ -119,24 +121,24 @@ impl Children {
                     let words = last_words(home, started.role, status);
                     ended(format!("{} (pid {}): {words}", started.role, started.process.pid));
                 }
-                Err(error) => ended(format!("{}: cannot be waited for: {error}", started.role)),
+                Err(error) => ended(format!("{}: failed to wait for the process: {error}", started.role)),
             }
         }
     }
 
-    /// Stops them in order.
+    /// Stops the processes in `STOP_ORDER`.
     pub(crate) async fn stop(mut self) -> Result<(), Error> {
         let stopped = stop(&self.pids()).await;
         for started in &mut self.0 {
-            // They have ended or were killed: this takes their exit status away.
+            // The process has exited or was killed. Reap it, so that it does not remain a zombie.
             if let Err(error) = started.child.wait().await {
-                tracing::warn!(role = %started.role, %error, "cannot be waited for");
+                tracing::warn!(role = %started.role, %error, "failed to wait for the process");
             }
         }
         stopped
     }
 
-    /// Ends them at once, after a start that failed.
+    /// Kills all processes after a failed start.
     fn kill(&mut self) {
         for started in &mut self.0 {
             started.process.signal(Signal::KILL);
@@ -144,19 +146,19 @@ impl Children {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a log is not users' data")]
+#[expect(clippy::disallowed_methods, reason = "log files are not user data and do not go through `Disk`")]
 fn spawn(program: &Path, home: &Home, settings: &Settings, role: Role) -> Result<Started, Error> {
     let errors = home.log().join(format!("{role}.err"));
     let file = || -> std::io::Result<File> {
         std::fs::OpenOptions::new().write(true).create(true).truncate(true).open(&errors)
     };
     let mut command = Command::from(role_command(program, home, settings, role));
-    // A group of its own: a terminal's Ctrl-C is for us, who stop the roles in order.
+    // Use a separate process group, so that Ctrl-C reaches only the parent, which stops the roles in order.
     command.stdin(Stdio::null()).stdout(Stdio::null()).process_group(0).current_dir("/");
     command.stderr(file().map_err(Error::io("open", &errors))?);
     let fail = |error| Error::Role {
         role: role.to_string(),
-        message: format!("cannot start `{}`: {error}", program.display()),
+        message: format!("failed to execute `{}`: {error}", program.display()),
     };
     let child = command.spawn().map_err(fail)?;
     let pid = child.id().unwrap_or(0);
@@ -164,7 +166,7 @@ fn spawn(program: &Path, home: &Home, settings: &Settings, role: Role) -> Result
     Ok(Started { role, process, child })
 }
 
-/// How a process ended, and what it wrote to stderr last.
+/// Returns the last line that a role's process wrote to stderr, or its exit status if it wrote nothing.
 fn last_words(home: &Home, role: Role, status: ExitStatus) -> String {
     let errors = std::fs::read_to_string(home.log().join(format!("{role}.err"))).unwrap_or_default();
     match errors.lines().next_back() {
@@ -173,10 +175,10 @@ fn last_words(home: &Home, role: Role, status: ExitStatus) -> String {
     }
 }
 
-/// Stops processes in the order of their roles, and kills what does not stop in time.
+/// Sends SIGTERM to the processes in shutdown order, and kills each process that does not exit in time.
 ///
 /// # Errors
-/// [`Error::Role`] for the first that had to be killed.
+/// Returns [`Error::Role`] for the first process that had to be killed.
 pub async fn stop(pids: &Pids) -> Result<(), Error> {
     let mut failure = None;
     let in_order = STOP_ORDER.iter().map(|order| {
@@ -188,7 +190,7 @@ pub async fn stop(pids: &Pids) -> Result<(), Error> {
         for (_, process) in &group {
             process.signal(Signal::TERM);
         }
-        // One process with every role in it takes as long as all of them.
+        // A process that runs all roles needs one timeout for each of the four shutdown stages.
         let deadline = Instant::now() + STOP_TIMEOUT * 4;
         for (name, process) in group {
             if !process.ended(deadline).await {

@@ -1,7 +1,7 @@
-//! `cluster.env`: how shells reach the cluster.
+//! Writes `cluster.env`, the file that a shell sources to connect to the cluster.
 //!
-//! Plain `NAME=value` lines, so that other programs read it easily too; the last line exports the names. It holds the secret
-//! key, so only its owner may read it.
+//! The file has plain `NAME=value` lines, so that other programs can parse it too, and a last line that exports the
+//! variables. Only its owner can read it, because it contains the secret key.
 
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -9,34 +9,34 @@ use std::path::Path;
 
 use crate::Error;
 
-/// What a shell learns.
+/// The endpoints and credentials of a running cluster, as written to `cluster.env`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Access {
-    /// Such as `http://127.0.0.1:9878`.
+    /// The S3 endpoint, such as `http://127.0.0.1:9878`.
     pub s3_endpoint: String,
-    /// The same over TLS, where it is served,
+    /// The HTTPS endpoint for S3, if TLS is enabled.
     pub tls_endpoint: Option<String>,
-    /// and the file with the certificate to trust, where that is the cluster's own.
+    /// The path of the certificate that clients must trust, if the cluster uses its self-signed certificate.
     pub ca_bundle: Option<String>,
-    /// Such as `http://127.0.0.1:14000`,
+    /// The WebHDFS endpoint, such as `http://127.0.0.1:14000`.
     pub webhdfs_endpoint: String,
-    /// `hdfs://127.0.0.1:8020`,
+    /// The HDFS URI, such as `hdfs://127.0.0.1:8020`.
     pub hdfs_uri: String,
-    /// and `ofs://127.0.0.1:8021`.
+    /// The OFS URI, such as `ofs://127.0.0.1:8021`.
     pub ofs_uri: String,
-    /// `host:port` of each member, with commas between.
+    /// The `host:port` of each OM, separated by commas.
     pub om_address: String,
-    /// The same for the container manager.
+    /// The `host:port` of each SCM, separated by commas.
     pub scm_address: String,
     /// The access key of the user who started the cluster.
     pub access_key: String,
-    /// Its secret.
+    /// The secret key that belongs to `access_key`.
     pub secret_key: String,
-    /// What clients are to sign for.
+    /// The region for which clients sign S3 requests.
     pub region: String,
-    /// `om=12 scm=13 …`.
+    /// The process ID of each role, such as `om=12 scm=13`.
     pub pids: String,
-    /// The cluster's folder.
+    /// The cluster's directory.
     pub data: String,
 }
 
@@ -72,17 +72,14 @@ impl Access {
         text
     }
 
-    /// Writes the file whole or not at all, mode 0600.
+    /// Writes the file atomically, with mode 0600.
     pub(crate) fn save(&self, path: &Path) -> Result<(), Error> {
         replace(path, self.render().as_bytes()).map_err(Error::io("write", path))
     }
 }
 
-/// Writes a file that only its owner may read, whole or not at all.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the mode must be right from the first moment, which `Disk` does not offer"
-)]
+/// Atomically replaces `path` with a file that only its owner can read.
+#[expect(clippy::disallowed_methods, reason = "the file must be created with mode 0600, which `Disk` does not support")]
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let beside = path.with_extension("env.tmp");
     match std::fs::remove_file(&beside) {
@@ -95,7 +92,7 @@ pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     std::fs::rename(&beside, path)
 }
 
-/// One word for a shell.
+/// Quotes `value`, if necessary, so that a shell reads it as one word.
 fn quoted(value: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/:._-+@%".contains(&byte);
     match !value.is_empty() && value.bytes().all(plain) {
@@ -133,7 +130,7 @@ mod tests {
         access.save(&path).unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert!(std::fs::read_to_string(&path).unwrap().contains("\nOZONE_PIDS=\"om=12 scm=13 dn1=14\"\n"));
-        // Exported, so that a program started from the shell has them.
+        // The inner shell sees the variables only if they were exported.
         let script = format!(
             ". '{}'; sh -c 'printf \"%s\\n\" \"$OZONE_S3_ENDPOINT\" \"$OZONE_OM_ADDRESS\" \"$OZONE_SCM_ADDRESS\" \
              \"$AWS_ACCESS_KEY_ID\" \"$AWS_SECRET_ACCESS_KEY\" \"$AWS_REGION\" \"$OZONE_PIDS\" \"$OZONE_DATA\" \

@@ -1,115 +1,123 @@
-//! Why a cluster on this machine does not start or stop; each is one line for the person who asked.
+//! Errors from starting or stopping a development cluster. Each message is one line for the user.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use ozone_common::config::ByteSize;
 
-/// What went wrong.
+/// A failure to start, inspect or stop a development cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The folder holds something else.
+    /// The path exists, and is neither an empty directory nor a cluster's directory.
     #[error(
-        "`{}` is not empty and holds no cluster of ours; nothing was touched. Give another folder with --data",
+        "`{}` is not empty and is not an O3 cluster directory; nothing was changed. Choose another with --data",
         path.display()
     )]
     Foreign {
-        /// Which folder.
+        /// The rejected path.
         path: PathBuf,
     },
-    /// The folder's marker is of another version.
-    #[error("`{}`: its file `{}` is not of a version that this program knows (1); nothing was touched", path.display(), crate::home::MARKER)]
+    /// The directory's marker file has an unsupported version.
+    #[error(
+        "`{}`: the marker file `{}` has an unsupported version (expected 1); nothing was changed",
+        path.display(), crate::home::MARKER
+    )]
     Version {
-        /// Which folder.
+        /// The cluster's directory.
         path: PathBuf,
     },
-    /// There is no cluster in the folder.
-    #[error("`{}` holds no cluster", path.display())]
+    /// The directory is empty or does not exist.
+    #[error("no cluster found in `{}`", path.display())]
     NoCluster {
-        /// Which folder.
+        /// The directory that was checked.
         path: PathBuf,
     },
-    /// Another start holds the folder.
-    #[error("`{}`: its cluster runs already ({pids}); `ozone dev stop --data {}` stops it", path.display(), path.display())]
+    /// A running or starting cluster holds the directory's lock.
+    #[error(
+        "the cluster in `{}` is already running ({pids}); stop it with `ozone dev stop --data {}`",
+        path.display(), path.display()
+    )]
     Running {
-        /// Which folder.
+        /// The cluster's directory.
         path: PathBuf,
-        /// Role and process of each, as in `cluster.env`.
+        /// The process ID of each role, as in `cluster.env`.
         pids: String,
     },
-    /// The file system has too little room.
+    /// The file system has too little free space for a new cluster.
     #[error(
-        "no disk space: the file system of `{}` has {} free, and a cluster needs {needed}; nothing was touched",
+        "not enough disk space: the file system of `{}` has {} free, and a cluster needs {needed}; \
+         nothing was changed",
         path.display(), mib(*available)
     )]
     NoSpace {
-        /// Which folder.
+        /// The directory for the new cluster.
         path: PathBuf,
-        /// Bytes free.
+        /// The free space, in bytes.
         available: u64,
-        /// What is asked for.
+        /// The required free space.
         needed: ByteSize,
     },
-    /// Somebody listens there.
+    /// Another process listens on a required port or has reserved it.
     #[error(
-        "port {port} ({what}) is in use; stop the process that holds it, or give another with {flag} (0 = any free one)"
+        "port {port} ({what}) is in use; stop the process that uses it, or choose another with {flag} \
+         (0 = any free port)"
     )]
     PortInUse {
-        /// Which port.
+        /// The port number.
         port: u16,
-        /// Whose it would be.
+        /// The listener that needs the port, such as `the S3 gateway`.
         what: String,
-        /// The flag that changes it.
+        /// The flag that selects another port.
         flag: &'static str,
     },
-    /// A port cannot be had for another reason.
-    #[error("cannot listen on {address} ({what}): {source}")]
+    /// A port cannot be bound, for a reason other than [`Error::PortInUse`].
+    #[error("failed to listen on {address} ({what}): {source}")]
     Port {
-        /// Where.
+        /// The address to listen on.
         address: String,
-        /// Whose it would be.
+        /// The listener that needs the port.
         what: String,
-        /// Why.
+        /// The error from the operating system.
         source: io::Error,
     },
-    /// Settings that cannot be.
+    /// A setting is invalid or conflicts with the existing cluster.
     #[error("{0}")]
     Settings(String),
-    /// The settings cannot be read.
+    /// The settings cannot be read or parsed.
     #[error(transparent)]
     Config(#[from] ozone_common::config::ConfigError),
-    /// The cluster's secret cannot be used.
+    /// The cluster's secret file cannot be read or written.
     #[error(transparent)]
     Secret(#[from] ozone_common::peer::SecretFileError),
-    /// A file of ours.
-    #[error("cannot {attempt} `{}`: {source}", path.display())]
+    /// An operation on a file in the cluster's directory failed.
+    #[error("failed to {attempt} `{}`: {source}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation, as a verb such as `read`.
         attempt: &'static str,
-        /// On what.
+        /// The file or directory.
         path: PathBuf,
-        /// Why.
+        /// The error from the operating system.
         source: io::Error,
     },
-    /// A role did not start, or stopped by itself.
+    /// A role failed to start, or stopped unexpectedly.
     #[error("{role}: {message}")]
     Role {
-        /// Which.
+        /// The name of the role, such as `om` or `dn2`.
         role: String,
-        /// In its own words.
+        /// The role's error message.
         message: String,
     },
-    /// A signal came before the cluster served.
-    #[error("stopped while starting")]
+    /// A signal arrived before the cluster was ready.
+    #[error("interrupted while the cluster was starting")]
     Interrupted,
-    /// Something did not happen in time.
-    #[error("{what}, after {seconds} s; the logs are in `{}`", log.display())]
+    /// The cluster did not become ready in time.
+    #[error("startup timed out after {seconds} s: {what}; see the logs in `{}`", log.display())]
     TooLate {
-        /// What was waited for, and how it stands.
+        /// The role that was not ready, and its last known state.
         what: String,
-        /// How long.
+        /// The timeout, in seconds.
         seconds: u64,
-        /// Where to look.
+        /// The log directory.
         log: PathBuf,
     },
 }

@@ -1,4 +1,4 @@
-//! How a role feels: its `/health/ready`, asked over HTTP.
+//! Checks the health of a role through its `/health/ready` HTTP endpoint.
 
 use std::time::Duration;
 
@@ -6,18 +6,19 @@ use bytes::Bytes;
 use http::{Request, StatusCode};
 use ozone_http_client::{BodyLimit, Client, Error};
 
-/// LIMIT: time for one question, bytes of an answer.
+/// LIMIT: timeout for one health check.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+/// LIMIT: maximum size of a response body, in bytes. A longer body is truncated.
 const ANSWER_MAX: usize = 64 << 10;
 
-/// What a role answered.
+/// The result of a health check. Its `Display` form is the `health` field of `ozone dev status --json`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Health {
-    /// It serves.
+    /// The role is ready to serve requests.
     Ready,
-    /// It answers, and says what keeps it from serving.
+    /// The role responded that it is not ready, for these reasons.
     Waiting(Vec<String>),
-    /// It does not answer, and why.
+    /// The role did not return a valid response, for this reason.
     Silent(String),
 }
 
@@ -31,7 +32,7 @@ impl std::fmt::Display for Health {
     }
 }
 
-/// Asks the role whose status server is at `address` (`host:port`).
+/// Checks the health of the role whose status server is at `address` (`host:port`).
 pub async fn ask(address: &str) -> Health {
     let request = match Request::get(format!("http://{address}/health/ready")).body(Bytes::new()) {
         // Without a valid port, the client would connect to port 80.

@@ -1,17 +1,18 @@
-//! The folder of a cluster: whose it is, who runs in it, and where things lie.
+//! The directory of a development cluster: its layout, its marker file and its lock.
 //!
 //! ```text
-//! DIR/OZONE-DEV        "ozone-dev 1": the folder is ours; the first file written
-//! DIR/lock             held (flock) by every process of a running cluster
-//! DIR/pids             role, process and its start time, one a line; of the last start
-//! DIR/cluster.secret   identity and shared secret, mode 0600
-//! DIR/ozone.toml       settings; ports are remembered here
-//! DIR/cluster.env      for shells, mode 0600
-//! DIR/tls.pem, tls.key what the S3 gateway shows to clients over TLS, where no other certificate is set
-//! DIR/log/             logs and audit trails
-//! DIR/om, DIR/scm, DIR/dn1 …   the roles' own folders
+//! DIR/OZONE-DEV        contains "ozone-dev 1" and marks a cluster directory; the first file written
+//! DIR/lock             locked (flock) by every process of a running cluster
+//! DIR/pids             one line per process of the latest start: role, PID and start time
+//! DIR/cluster.secret   cluster ID and secret, mode 0600
+//! DIR/ozone.toml       settings, including the chosen ports
+//! DIR/cluster.env      environment variables for clients, mode 0600
+//! DIR/tls.pem, tls.key the S3 gateway's self-signed certificate and key, unless another is configured
+//! DIR/log/             logs and audit logs
+//! DIR/om, scm, dn1 ... the data directory of each role
 //! ```
-//! Nothing is written before the folder is known to be ours or empty.
+//!
+//! Nothing is written to a directory unless it is empty or has the marker file.
 
 use std::fs::File;
 use std::io;
@@ -27,26 +28,26 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use crate::Error;
 use crate::processes::Pids;
 
-/// Name of the file that makes a folder ours.
+/// The name of the file that marks a directory as a development cluster's.
 pub(crate) const MARKER: &str = "OZONE-DEV";
 const MARKER_TEXT: &str = "ozone-dev 1\n";
 
-/// Free space that a first start asks for: logs, tables and open containers need it before the first object does.
+/// Free space required at the first start. Logs, tables and open containers use it before any object is stored.
 const SPACE_FIRST: ByteSize = ByteSize::mib(256);
 
-/// How long a lock that another holds is waited for.
+/// Maximum time to wait for another process to release the lock.
 const LOCK_PATIENCE: Duration = Duration::from_millis(200);
 
-/// What was found at a path.
+/// The state of a path that can be used as a cluster's directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Found {
-    /// Nothing, or an empty folder.
+    /// The directory is empty or does not exist.
     Nothing,
-    /// A folder of ours.
+    /// The directory has the marker file.
     Cluster,
 }
 
-/// A cluster's folder.
+/// The home directory of a development cluster, which contains all its data, settings and logs.
 #[derive(Clone)]
 pub struct Home {
     path: PathBuf,
@@ -54,10 +55,11 @@ pub struct Home {
 }
 
 impl Home {
-    /// The folder of a cluster that was started before.
+    /// Opens the directory of an existing cluster.
     ///
     /// # Errors
-    /// [`Error::NoCluster`] where there is none, [`Error::Foreign`] and [`Error::Version`] where it is not one of ours.
+    /// Returns [`Error::NoCluster`] if the directory is empty or missing, [`Error::NotClusterDirectory`] if it contains
+    /// something else, and [`Error::UnsupportedVersion`] if its marker file has another version.
     pub fn open(path: &Path, env: &Env) -> Result<Self, Error> {
         let (home, found) = Self::look(path, env)?;
         match found {
@@ -66,11 +68,11 @@ impl Home {
         }
     }
 
-    /// Looks at a path and writes nothing.
+    /// Determines the state of the directory at `path`, without writing anything.
     pub(crate) fn look(path: &Path, env: &Env) -> Result<(Self, Found), Error> {
         let path = std::path::absolute(path).map_err(Error::io("resolve", path))?;
         if path.to_str().is_none_or(|text| text.chars().any(char::is_control)) {
-            return Err(Error::Settings(format!("{path:?}: a folder's name must be UTF-8 without control characters")));
+            return Err(Error::Settings(format!("invalid path {path:?}: must be UTF-8 without control characters")));
         }
         let home = Self { path, env: env.clone() };
         let disk = &env.disk;
@@ -92,36 +94,37 @@ impl Home {
                 false => Err(Error::Version { path: home.path }),
             };
         }
-        // A first start that was interrupted may have left the marker's other name.
+        // An interrupted first start may have left the marker's temporary file.
         if names.iter().all(|name| Path::new(name) == Path::new(MARKER).with_extension("tmp")) {
             return Ok((home, Found::Nothing));
         }
         Err(Error::Foreign { path: home.path })
     }
 
-    /// Checks that the file system has room for a new cluster. One that is there starts on a full disk too, so that objects can be deleted.
+    /// Checks that the file system has enough free space for a new cluster. An existing cluster skips this check and
+    /// starts even on a full disk, so that objects can be deleted.
     pub(crate) fn check_space(&self) -> Result<(), Error> {
         let needed = SPACE_FIRST;
         let there = self.path.ancestors().find(|path| self.env.disk.exists(path)).unwrap_or(Path::new("/"));
-        let available = self.env.disk.space(there).map_err(Error::io("ask for the free space of", there))?.available;
+        let available = self.env.disk.space(there).map_err(Error::io("get the free space of", there))?.available;
         if available < needed.get() {
             return Err(Error::NoSpace { path: self.path.clone(), available, needed });
         }
         Ok(())
     }
 
-    /// Makes the folder ours.
+    /// Creates the directory and writes its marker file.
     pub(crate) fn claim(&self) -> Result<(), Error> {
-        let fail = |source| Error::Io { attempt: "make", path: self.path.clone(), source };
+        let fail = |source| Error::Io { attempt: "create", path: self.path.clone(), source };
         self.env.disk.create_dir_all(&self.path).map_err(fail)?;
         self.env.disk.write_atomic(&self.file(MARKER), MARKER_TEXT.as_bytes()).map_err(fail)
     }
 
-    /// Takes the folder for a running cluster.
+    /// Locks the directory, so that only one cluster runs in it.
     pub(crate) fn lock(&self) -> Result<Lock, Error> {
         let path = self.file("lock");
         let file = open_lock(&path, true).map_err(Error::io("open", &path))?;
-        // Whatever its last holder just started has it until it runs a program of its own.
+        // Retry briefly: a child that the previous holder has just forked shares the lock until it calls `exec`.
         let deadline = Instant::now() + LOCK_PATIENCE;
         let taken = loop {
             match flock(&file, FlockOperation::NonBlockingLockExclusive) {
@@ -135,17 +138,17 @@ impl Home {
             Ok(()) => Ok(Lock(file)),
             Err(rustix::io::Errno::WOULDBLOCK) => {
                 let pids = self.pids().map(|pids| pids.to_string()).unwrap_or_default();
-                let pids = if pids.is_empty() { "it is starting".to_owned() } else { format!("pid {pids}") };
+                let pids = if pids.is_empty() { "still starting".to_owned() } else { format!("pid {pids}") };
                 Err(Error::Running { path: self.path.clone(), pids })
             }
             Err(error) => Err(Error::io("lock", &path)(error.into())),
         }
     }
 
-    /// Whether a process of the cluster runs.
+    /// Returns whether any process of the cluster is running.
     ///
     /// # Errors
-    /// Where the lock cannot be looked at.
+    /// Fails if the lock file cannot be opened or tested.
     pub fn is_running(&self) -> Result<bool, Error> {
         let path = self.file("lock");
         let file = match open_lock(&path, false) {
@@ -154,16 +157,16 @@ impl Home {
             Err(error) => return Err(Error::io("open", &path)(error)),
         };
         match flock(&file, FlockOperation::NonBlockingLockShared) {
-            Ok(()) => Ok(false), // given back with the file
+            Ok(()) => Ok(false), // Closing the file releases this lock.
             Err(rustix::io::Errno::WOULDBLOCK) => Ok(true),
             Err(error) => Err(Error::io("lock", &path)(error.into())),
         }
     }
 
-    /// The processes of the last start.
+    /// Returns the processes of the latest start, which may have exited since.
     ///
     /// # Errors
-    /// A file that is there and does not read.
+    /// Fails if the `pids` file exists but cannot be read or parsed.
     pub fn pids(&self) -> Result<Pids, Error> {
         let path = self.file("pids");
         if !self.env.disk.exists(&path) {
@@ -171,7 +174,10 @@ impl Home {
         }
         let text = self.env.disk.read(&path).map_err(Error::io("read", &path))?;
         Pids::parse(&String::from_utf8_lossy(&text)).ok_or_else(|| {
-            Error::io("read", &path)(io::Error::new(io::ErrorKind::InvalidData, "a line is not `ROLE PID START`"))
+            Error::io("read", &path)(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "expected `ROLE PID START` on each line",
+            ))
         })
     }
 
@@ -180,32 +186,32 @@ impl Home {
         self.env.disk.write_atomic(&path, pids.render().as_bytes()).map_err(Error::io("write", &path))
     }
 
-    /// The folder itself.
+    /// Returns the absolute path of the directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The settings file.
+    /// Returns the path of the settings file.
     pub fn settings(&self) -> PathBuf {
         self.file("ozone.toml")
     }
 
-    /// The file for shells.
+    /// Returns the path of `cluster.env`.
     pub fn env_file(&self) -> PathBuf {
         self.file("cluster.env")
     }
 
-    /// The folder of logs.
+    /// Returns the path of the log directory.
     pub fn log(&self) -> PathBuf {
         self.file("log")
     }
 
-    /// The cluster's identity and secret.
+    /// Returns the path of the file with the cluster's ID and secret.
     pub fn secret(&self) -> PathBuf {
         self.file("cluster.secret")
     }
 
-    /// The certificate that is made where none is set, and its key.
+    /// Returns the paths of the self-signed certificate and of its private key.
     pub(crate) fn certificate(&self) -> [PathBuf; 2] {
         [self.file("tls.pem"), self.file("tls.key")]
     }
@@ -219,19 +225,21 @@ impl Home {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a lock needs the file itself, and holds no data")]
+#[expect(clippy::disallowed_methods, reason = "flock needs a file descriptor, and the file has no data")]
 fn open_lock(path: &Path, create: bool) -> io::Result<File> {
     std::fs::OpenOptions::new().read(true).write(create).create(create).truncate(false).open(path)
 }
 
-/// Holds the folder for as long as this or a process that inherited it lives.
+/// The lock on a cluster's directory. It is held until this value is dropped and all children that inherited it have
+/// exited.
 pub(crate) struct Lock(File);
 
 impl Lock {
-    /// Says whether processes started from now on inherit the lock.
+    /// Sets whether child processes that start from now on inherit the lock.
     pub(crate) fn inherit(&self, yes: bool) -> Result<(), Error> {
         let flags = if yes { FdFlags::empty() } else { FdFlags::CLOEXEC };
-        fcntl_setfd(self.0.as_fd(), flags).map_err(|error| Error::io("pass on", Path::new("lock"))(error.into()))
+        fcntl_setfd(self.0.as_fd(), flags)
+            .map_err(|error| Error::io("set the close-on-exec flag of", Path::new("lock"))(error.into()))
     }
 }
 
@@ -248,7 +256,7 @@ mod tests {
         let folder = top.path().join("a/b");
         assert_eq!(look(&folder).unwrap(), Found::Nothing);
         assert!(matches!(Home::open(&folder, &env), Err(Error::NoCluster { .. })));
-        assert!(!top.path().join("a").exists(), "looking makes nothing");
+        assert!(!top.path().join("a").exists(), "inspecting a path must not create it");
         let (home, _) = Home::look(&folder, &env).unwrap();
         home.claim().unwrap();
         assert_eq!(look(&folder).unwrap(), Found::Cluster);
@@ -256,9 +264,9 @@ mod tests {
 
         env.disk.write_atomic(&home.file(MARKER), b"ozone-dev 2\n").unwrap();
         let error = look(&folder).unwrap_err().to_string();
-        assert!(error.contains("not of a version") && !error.contains('\n'), "{error}");
+        assert!(error.contains("unsupported version") && !error.contains('\n'), "{error}");
 
-        // Left by a crash in the middle of the first write.
+        // A crash while the marker is written leaves only its temporary file.
         let other = top.path().join("other");
         env.disk.create_dir_all(&other).unwrap();
         assert_eq!(look(&other).unwrap(), Found::Nothing);
@@ -266,7 +274,7 @@ mod tests {
         assert_eq!(look(&other).unwrap(), Found::Nothing);
         env.disk.write_atomic(&other.join("thesis.tex"), b"x").unwrap();
         let error = look(&other).unwrap_err().to_string();
-        assert!(error.contains("is not empty and holds no cluster of ours"), "{error}");
+        assert!(error.contains("is not empty and is not an O3 cluster directory"), "{error}");
         assert!(matches!(look(&other.join("thesis.tex")), Err(Error::Foreign { .. })));
         assert!(matches!(look(Path::new("/tmp/a\nb")), Err(Error::Settings(_))));
     }
@@ -280,7 +288,7 @@ mod tests {
         let lock = home.lock().unwrap();
         assert!(home.is_running().unwrap());
         let error = home.lock().err().unwrap().to_string();
-        assert!(error.contains("it is starting") && error.contains("ozone dev stop --data"), "{error}");
+        assert!(error.contains("still starting") && error.contains("ozone dev stop --data"), "{error}");
         home.save_pids(&Pids(vec![("om".into(), Process { pid: 12, started: 7 })])).unwrap();
         assert!(home.lock().err().unwrap().to_string().contains("(pid om=12)"));
         drop(lock);
@@ -294,8 +302,8 @@ mod tests {
         let (home, _) = Home::look(&top.path().join("x/y"), &Env::system()).unwrap();
         home.check_space().unwrap();
         let error = Error::NoSpace { path: "/x".into(), available: 3 << 19, needed: SPACE_FIRST }.to_string();
-        assert!(
-            error.starts_with("no disk space: the file system of `/x` has 1.5 MiB free, and a cluster needs 256MiB")
-        );
+        assert!(error.starts_with(
+            "not enough disk space: the file system of `/x` has 1.5 MiB free, and a cluster needs 256MiB"
+        ));
     }
 }

@@ -1,4 +1,4 @@
-//! All roles in this process, on one runtime.
+//! Runs all roles in this process, on one runtime.
 
 use std::time::Duration;
 
@@ -12,21 +12,21 @@ use crate::Error;
 use crate::home::Home;
 use crate::start::STOP_ORDER;
 
-/// LIMIT: how long one role may take to end; its state is safe in any case, as after a crash.
+/// LIMIT: maximum time to wait for one role to stop. Giving up is safe, because every role recovers from a crash.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A role that runs.
+/// A role that runs as a task in this process.
 struct Started {
     role: Role,
     stop: CancellationToken,
     ended: JoinHandle<Result<(), ozone_common::Error>>,
 }
 
-/// The roles of this process.
+/// The roles that run in this process.
 pub(crate) struct InProcess(Vec<Started>);
 
 impl InProcess {
-    /// Starts all roles side by side; all or none of them run afterwards.
+    /// Starts all roles concurrently. If one fails to start, stops the others and returns its error.
     pub(crate) async fn start(
         home: &Home,
         settings: &Settings,
@@ -52,12 +52,12 @@ impl InProcess {
         }
         let Some(failure) = failure else { return Ok(this) };
         if let Err(error) = this.stop().await {
-            tracing::warn!(%error, "stopping after a start that failed");
+            tracing::warn!(%error, "failed to stop the roles after a failed start");
         }
         Err(failure)
     }
 
-    /// Fails where a role has ended by itself.
+    /// Fails if a role has stopped unexpectedly.
     pub(crate) fn check(&self) -> Result<(), Error> {
         match self.0.iter().find(|started| started.stop.is_cancelled()) {
             None => Ok(()),
@@ -65,15 +65,14 @@ impl InProcess {
         }
     }
 
-    /// Waits for the first role that ends by itself. A role's own failure cancels its token.
+    /// Waits until a role stops unexpectedly, and returns the error for it. A role that fails cancels its own token.
     pub(crate) async fn failed(&self) -> Error {
         let ends = self.0.iter().map(|started| Box::pin(started.stop.cancelled()));
         let ((), index, _) = futures::future::select_all(ends).await;
         by_itself(self.0[index].role)
     }
 
-    /// Stops the roles: the doors first, then those that it needs, so that what was begun can end. The first failure is
-    /// returned, after all have been stopped.
+    /// Stops the roles in `STOP_ORDER`. Returns the first failure, after all roles have been stopped.
     pub(crate) async fn stop(self) -> Result<(), Error> {
         let mut failure = None;
         let mut left = self.0;
@@ -99,5 +98,5 @@ impl InProcess {
 }
 
 fn by_itself(role: Role) -> Error {
-    Error::role(role.to_string(), "stopped by itself; the logs say why")
+    Error::role(role.to_string(), "stopped unexpectedly; see the logs for the cause")
 }

@@ -1,8 +1,14 @@
-//! Starts a whole cluster on this machine, in one process or one process a role; asks how it is, and stops it.
+//! Starts, inspects and stops a development cluster on this machine. The roles run in a single process or in one
+//! process each.
 //!
-//! A start goes [`Spec`] → `prepare` (whose folder, which ports, secret, settings: all that can be refused is refused before
-//! anything is written) → the roles, side by side → `access` (ready, the user's key, `cluster.env`). [`Home`] knows where
-//! things lie and who runs.
+//! A start has three steps:
+//!
+//! 1. `prepare` takes a [`ClusterSpec`], checks the directory, reserves the ports, and writes the secret and the
+//!    settings. All validation happens before the first write.
+//! 2. The roles start concurrently.
+//! 3. `readiness` waits until the cluster is ready, gets the user's S3 credentials and writes `cluster.env`.
+//!
+//! [`Home`] represents the cluster's directory, and records which processes run in it.
 
 mod access;
 mod children;

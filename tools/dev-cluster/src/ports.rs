@@ -1,12 +1,15 @@
-//! Ports chosen before anything starts, and held until the roles listen on them.
+//! Chooses ports before any role starts, and reserves them until the roles listen on them.
 //!
-//! A held port is a socket that is bound and never listens. Roles bind with `SO_REUSEADDR`, which the kernel allows beside it;
-//! whoever looks for a free port as this module does is refused. So two clusters that start at once never choose the same.
-//! A port that is asked for by number is bound with `SO_REUSEADDR`, because connections of the last run may be in
-//! TIME_WAIT. That bind would also succeed beside a held port, so each held port has a claim too: an abstract Unix
-//! socket named after the address, which only one process can bind.
-//! Free ports are looked for below the range from which the kernel gives outgoing connections theirs: a port of that range
-//! that is free now may be the near end of somebody's connection when the cluster starts again.
+//! A reservation is a socket that is bound but never listens. A role can still bind the port, because it sets
+//! `SO_REUSEADDR`. A search for a free port binds without that option and fails, so two clusters that start at the same
+//! time never choose the same port.
+//!
+//! A fixed port is bound with `SO_REUSEADDR`, because connections of the previous run may be in `TIME_WAIT`. That bind
+//! would also succeed on a reserved port, so each reservation also has a claim: an abstract Unix socket named after the
+//! address, which only one process can bind.
+//!
+//! Free ports are chosen below the kernel's ephemeral port range. A port in that range that is free now may be in use
+//! by an outgoing connection when the cluster restarts.
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,37 +22,37 @@ use tokio::net::TcpSocket;
 
 use crate::Error;
 
-/// Where a port comes from.
+/// How to choose a port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Wanted {
-    /// This one or none.
+    /// Use this port, and fail if it is in use.
     Exactly(u16),
-    /// This one where it is free, else any.
+    /// Use this port if it is free, and otherwise any free port.
     Preferably(u16),
-    /// Any free one.
+    /// Use any free port.
     Any,
 }
 
-/// Which end of the cluster a port is for.
+/// Describes the use of a port, for error messages.
 #[derive(Clone, Debug)]
 pub(crate) struct Purpose {
-    /// In messages, such as `the S3 gateway`.
+    /// The listener that needs the port, such as `the S3 gateway`.
     pub what: String,
-    /// The flag that sets it.
+    /// The flag that sets the port.
     pub flag: &'static str,
 }
 
-/// A bound socket and its claim; dropping it gives the port up.
+/// A reserved port: a bound socket and its claim. Dropping the reservation releases the port.
 pub(crate) struct Held {
     _socket: TcpSocket,
     _claim: UnixDatagram,
 }
 
-/// Free ports are drawn from here up to the kernel's own range. The end-to-end tests assign the ports below.
+/// The lowest port that is chosen at random. The end-to-end tests assign the ports below it.
 const FREE_FROM: u16 = 16_000;
-/// How long to wait for a claim that was just released: a child being spawned shares it until it executes its program.
+/// Maximum time to wait for a claim that was just released. A forked child shares the claim until it calls `exec`.
 const CLAIM_TIMEOUT: Duration = Duration::from_millis(500);
-/// LIMIT: draws before giving up.
+/// LIMIT: maximum number of random ports to try.
 const DRAWS_MAX: usize = 2_000;
 
 /// A port that a role needs.
@@ -60,10 +63,10 @@ pub(crate) struct Request {
     pub purpose: Purpose,
 }
 
-/// Takes a different port for each request, and returns them in the order of the requests.
+/// Reserves a different port for each request, and returns the reservations in the order of the requests.
 ///
 /// # Errors
-/// [`Error::Settings`] if two requests name the same port; otherwise as [`reserve`].
+/// Returns [`Error::Settings`] if two requests have the same fixed port, and otherwise the errors of [`reserve`].
 pub(crate) fn reserve_all(requests: &[Request], rng: &dyn Rng) -> Result<Vec<(SocketAddr, Held)>, Error> {
     for (index, request) in requests.iter().enumerate() {
         let collides = |other: &&Request| {
@@ -76,11 +79,11 @@ pub(crate) fn reserve_all(requests: &[Request], rng: &dyn Rng) -> Result<Vec<(So
             let Purpose { what, flag } = &request.purpose;
             let other = &other.purpose.what;
             return Err(Error::Settings(format!(
-                "port {port} is assigned to both {other} and {what}; give another with {flag} (0 = any free one)"
+                "port {port} is assigned to both {other} and {what}; choose another with {flag} (0 = any free port)"
             )));
         }
     }
-    // ORDER: fixed ports first, so that a port chosen for one role is never a port that a later role must have.
+    // ORDER: reserve fixed ports first, so that a port chosen for one role is never a port that a later role requires.
     let mut order: Vec<_> = requests.iter().enumerate().collect();
     order.sort_by_key(|(_, request)| match request.wanted {
         Wanted::Exactly(_) => 0,
@@ -95,10 +98,10 @@ pub(crate) fn reserve_all(requests: &[Request], rng: &dyn Rng) -> Result<Vec<(So
     Ok(reserved.into_iter().map(|(_, port)| port).collect())
 }
 
-/// Takes a port of `address`'s host and holds it.
+/// Reserves a port on the host of `address`.
 ///
 /// # Errors
-/// [`Error::PortInUse`] and [`Error::Port`].
+/// Returns [`Error::PortInUse`] if a fixed port is in use, and [`Error::Bind`] for any other failure.
 fn reserve(
     mut address: SocketAddr,
     wanted: Wanted,
@@ -110,7 +113,7 @@ fn reserve(
     match wanted {
         Wanted::Exactly(port) => {
             address.set_port(port);
-            // Connections of a former run in TIME_WAIT are none of our business here.
+            // Set `SO_REUSEADDR`, so that connections of a previous run in `TIME_WAIT` do not block the port.
             return match hold(address, true) {
                 Ok(held) => Ok((address, held)),
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
@@ -141,18 +144,20 @@ fn reserve(
     Err(fail(address, io::Error::new(io::ErrorKind::AddrInUse, "no free port found")))
 }
 
-/// Binds; with `shared` also beside other sockets that are bound and do not listen.
+/// Binds and claims `address`. With `reuse_address`, the bind succeeds even if other sockets are bound to the address,
+/// provided that none of them listens.
 fn hold(address: SocketAddr, shared: bool) -> io::Result<Held> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(shared)?;
     socket.bind(address)?;
-    // From now on the role may bind beside us.
+    // Allow the role to bind the same address from now on.
     socket.set_reuseaddr(true)?;
     let claim = claim(address, if shared { CLAIM_TIMEOUT } else { Duration::ZERO })?;
     Ok(Held { _socket: socket, _claim: claim })
 }
 
-/// Claims an address among all starting clusters of this network namespace. Fails with `AddrInUse` if one has it.
+/// Claims an address among all starting clusters in this network namespace. Fails with `AddrInUse` if another cluster
+/// still has the claim after `timeout`.
 fn claim(address: SocketAddr, timeout: Duration) -> io::Result<UnixDatagram> {
     let name = UnixAddress::from_abstract_name(format!("ozone-dev {address}"))?;
     let deadline = Instant::now() + timeout;
@@ -166,7 +171,7 @@ fn claim(address: SocketAddr, timeout: Duration) -> io::Result<UnixDatagram> {
     }
 }
 
-/// First port of those that the kernel gives to outgoing connections.
+/// Returns the first port of the kernel's ephemeral port range.
 fn kernel_range_start() -> Option<u16> {
     std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok()?.split_whitespace().next()?.parse().ok()
 }
@@ -185,11 +190,11 @@ mod tests {
     #[tokio::test]
     async fn a_held_port_is_free_for_its_role_only() {
         let (address, held) = check(Wanted::Any).unwrap();
-        // Another search does not get it, by chance or by preference.
+        // Another search cannot get the port, either at random or as its preferred port.
         assert!(hold(address, false).is_err());
         let (other, _) = check(Wanted::Preferably(address.port())).unwrap();
         assert_ne!(other.port(), address.port());
-        // The role listens beside it, and goes on when it is given up.
+        // The role can listen on the reserved port, and keeps listening after the reservation is dropped.
         let role = TcpSocket::new_v4().unwrap();
         role.set_reuseaddr(true).unwrap();
         role.bind(address).unwrap();
@@ -197,12 +202,13 @@ mod tests {
         tokio::net::TcpStream::connect(address).await.unwrap();
         drop(held);
         tokio::net::TcpStream::connect(address).await.unwrap();
-        // Now it is in use, and said to be.
+        // The port is now reported as in use.
         let error = check(Wanted::Exactly(address.port())).err().unwrap().to_string();
         assert_eq!(
             error,
             format!(
-                "port {} (the test) is in use; stop the process that holds it, or give another with --test-port (0 = any free one)",
+                "port {} (the test) is in use; stop the process that uses it, or choose another with --test-port \
+                 (0 = any free port)",
                 address.port()
             )
         );
@@ -218,7 +224,7 @@ mod tests {
         let mut ports: Vec<u16> = held.iter().map(|(address, _)| address.port()).collect();
         ports.sort_unstable();
         ports.dedup();
-        assert_eq!(ports.len(), 50, "each is held once");
+        assert_eq!(ports.len(), 50, "no port may be reserved twice");
         assert!(start < FREE_FROM + 2_000 || ports.iter().all(|port| (FREE_FROM..start).contains(port)), "{ports:?}");
     }
 

@@ -1,7 +1,8 @@
-//! Everything before the first role starts: whose the folder is, whether there is room, which ports, and what is written.
+//! Prepares a start: checks the directory and the free space, reserves the ports, and writes the secret and the
+//! settings.
 //!
-//! ORDER: all that can be refused is refused before anything is written to a folder that is not ours yet; a running cluster
-//! is recognised by its lock before its own ports are found in use.
+//! ORDER: all validation happens before anything is written to a new directory. The lock is taken before the ports are
+//! reserved, so that a running cluster is reported as running and not as a port conflict.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 
@@ -17,18 +18,18 @@ use crate::user::invoking_user;
 use crate::{Error, Spec};
 
 const SETTINGS_HEAD: &str = "\
-# Settings of this cluster as its last start used them; changes made here count from the next start on.
-# The environment (OZONE__SECTION__KEY) and flags win over this file. Folders are set by `ozone dev` itself.
+# The settings that this cluster used at its latest start. Changes to this file take effect at the next start.
+# Environment variables (OZONE__SECTION__KEY) and flags override this file. `ozone dev` sets the data directories.
 
 ";
 
-/// A cluster that may start.
+/// A cluster whose roles are ready to be started.
 pub(crate) struct Prepared {
     pub home: Home,
     pub settings: Settings,
     pub secret: ClusterSecret,
     pub lock: Lock,
-    /// Until the roles listen.
+    /// The port reservations, which must be kept until the roles listen.
     pub held: Vec<Held>,
 }
 
@@ -57,14 +58,16 @@ pub(crate) fn prepare(spec: &Spec, env: &Env) -> Result<Prepared, Error> {
             home.lock()?
         }
     };
-    env.disk.create_dir_all(&home.log()).map_err(Error::io("make", &home.log()))?;
+    env.disk.create_dir_all(&home.log()).map_err(Error::io("create", &home.log()))?;
     let secret = secret(&home, env)?;
     // ORDER: after the secret is loaded, so that an exposed secret is reported instead of hidden.
     restrict_or_warn(home.path());
     restrict_or_warn(&home.log());
     make_certificate(&home, &settings)?;
     if !was_begun {
-        // The first members of both groups; further ones join them. ORDER: before the settings are there: from then on a folder that is empty has lost its disk.
+        // Create the first member of each group. Additional members join it later.
+        // ORDER: before the settings are saved. Once the settings file exists, an empty data directory means that the
+        // manager has lost its disk.
         for role in [Role::Om(1), Role::Scm(1)] {
             found_group(role, &settings, &secret, env)?;
         }
@@ -73,7 +76,8 @@ pub(crate) fn prepare(spec: &Spec, env: &Env) -> Result<Prepared, Error> {
     Ok(Prepared { home, settings, secret, lock, held })
 }
 
-/// What follows from the folder and the flags, ports apart. `known` says that the settings are those of an earlier start.
+/// Applies the cluster's directory and all flags except the ports to `settings`. `is_restart` is true if the settings
+/// were saved by an earlier start.
 fn settle(settings: &mut Settings, spec: &Spec, home: &Home, known: bool) -> Result<(), Error> {
     let dev = &mut settings.dev;
     for (count, asked) in [(&mut dev.oms, spec.oms), (&mut dev.scms, spec.scms), (&mut dev.datanodes, spec.datanodes)] {
@@ -82,16 +86,18 @@ fn settle(settings: &mut Settings, spec: &Spec, home: &Home, known: bool) -> Res
     for (count, further, what) in [(dev.oms, &dev.om_rpc_binds, "OM"), (dev.scms, &dev.scm_rpc_binds, "SCM")] {
         if (count as usize) < further.len() + 1 {
             return Err(Error::Settings(format!(
-                "the {what}'s group has {} members here: it cannot start with {count}. One that was decommissioned is left out without being told",
+                "cannot reduce the {what} group from {} members to {count}; keep the number unchanged, because \
+                 decommissioned members are skipped automatically",
                 further.len() + 1
             )));
         }
     }
-    // However the number was given: each datanode that there was has a remembered address.
+    // Count the saved addresses, one per existing datanode, because a flag or a setting may have changed
+    // `dev.datanodes`.
     let (wanted, before) = (settings.dev.datanodes, settings.dev.datanode_data_binds.len());
     if (wanted as usize) < before {
         return Err(Error::Settings(format!(
-            "this cluster has {before} datanodes, which hold its data: it cannot start with {wanted}"
+            "this cluster has {before} datanodes that store its data; cannot reduce the number to {wanted}"
         )));
     }
     settings.validate()?;
@@ -115,8 +121,8 @@ fn settle(settings: &mut Settings, spec: &Spec, home: &Home, known: bool) -> Res
     Ok(())
 }
 
-/// Chooses every port and holds it. A port is the one that a flag names, else the one of the last start; at a first start
-/// the S3 gateway's is the well-known one, and the others' are where they are free.
+/// Chooses and reserves every port. A flag takes precedence over the port of the previous start. At the first start,
+/// the S3 gateway requires its default port, and the other listeners use theirs if they are free.
 fn reserve_ports<'a>(settings: &'a mut Settings, spec: &Spec, known: bool, env: &Env) -> Result<Vec<Held>, Error> {
     let (mut requests, mut targets) = (Vec::new(), Vec::new());
     let mut take = |bind: &'a mut String, asked: Option<u16>, strict: bool, what: String, flag: &'static str| {
@@ -138,26 +144,26 @@ fn reserve_ports<'a>(settings: &'a mut Settings, spec: &Spec, known: bool, env: 
     if settings.s3.tls_certificate.is_some() {
         take(&mut settings.s3.tls_bind, ports.s3_tls, false, "the S3 gateway over TLS".into(), "--s3-tls-port")?;
     }
-    take(&mut settings.s3.http_bind, ports.s3_http, false, "the S3 gateway's status".into(), "--s3-http-port")?;
+    take(&mut settings.s3.http_bind, ports.s3_http, false, "the S3 gateway's status server".into(), "--s3-http-port")?;
     let fs = &mut settings.fs;
-    take(&mut fs.rpc_bind, ports.hdfs, false, "the filesystem gateway's hdfs://".into(), "--hdfs-port")?;
+    take(&mut fs.rpc_bind, ports.hdfs, false, "the filesystem gateway's HDFS RPC".into(), "--hdfs-port")?;
     take(&mut fs.bind, ports.webhdfs, false, "WebHDFS".into(), "--webhdfs-port")?;
-    // Clients are told where these are.
+    // These listeners have no flags, because clients are told their addresses. `--hdfs-port 0` also applies to them.
     let any = ports.hdfs.filter(|port| *port == 0);
-    take(&mut fs.ofs_bind, any, false, "the filesystem gateway's ofs://".into(), "--set fs.ofs_bind")?;
-    take(&mut fs.data_bind, any, false, "the filesystem gateway's data".into(), "--set fs.data_bind")?;
-    take(&mut fs.http_bind, any, false, "the filesystem gateway's status".into(), "--set fs.http_bind")?;
+    take(&mut fs.ofs_bind, any, false, "the filesystem gateway's OFS RPC".into(), "--set fs.ofs_bind")?;
+    take(&mut fs.data_bind, any, false, "the filesystem gateway's data transfer".into(), "--set fs.data_bind")?;
+    take(&mut fs.http_bind, any, false, "the filesystem gateway's status server".into(), "--set fs.http_bind")?;
     take(&mut settings.om.rpc_bind, ports.om, false, "the OM".into(), "--om-port")?;
-    take(&mut settings.om.http_bind, ports.om_http, false, "the OM's status".into(), "--om-http-port")?;
+    take(&mut settings.om.http_bind, ports.om_http, false, "the OM's status server".into(), "--om-http-port")?;
     take(&mut settings.scm.rpc_bind, ports.scm, false, "the SCM".into(), "--scm-port")?;
-    take(&mut settings.scm.http_bind, ports.scm_http, false, "the SCM's status".into(), "--scm-http-port")?;
+    take(&mut settings.scm.http_bind, ports.scm_http, false, "the SCM's status server".into(), "--scm-http-port")?;
 
     let dev = &mut settings.dev;
     for (binds, count, what, flag) in [
-        (&mut dev.om_rpc_binds, dev.oms, "the OM", "--om-port"),
-        (&mut dev.om_http_binds, dev.oms, "the OM's status", "--om-http-port"),
-        (&mut dev.scm_rpc_binds, dev.scms, "the SCM", "--scm-port"),
-        (&mut dev.scm_http_binds, dev.scms, "the SCM's status", "--scm-http-port"),
+        (&mut dev.om_rpc_binds, dev.oms, "OM", "--om-port"),
+        (&mut dev.om_http_binds, dev.oms, "the status server of OM", "--om-http-port"),
+        (&mut dev.scm_rpc_binds, dev.scms, "SCM", "--scm-port"),
+        (&mut dev.scm_http_binds, dev.scms, "the status server of SCM", "--scm-http-port"),
     ] {
         binds.resize(binds.len().max(count as usize - 1), "127.0.0.1:0".into());
         for (n, bind) in (2..=count).zip(binds) {
@@ -169,17 +175,18 @@ fn reserve_ports<'a>(settings: &'a mut Settings, spec: &Spec, known: bool, env: 
     let (data, http) = (resolve(&settings.datanode.data_bind)?, resolve(&settings.datanode.http_bind)?);
     for (binds, first, asked, what, flag) in [
         (&mut dev.datanode_data_binds, data, ports.datanode, "", "--datanode-port"),
-        (&mut dev.datanode_http_binds, http, ports.datanode_http, "'s status", "--datanode-http-port"),
+        (&mut dev.datanode_http_binds, http, ports.datanode_http, "'s status server", "--datanode-http-port"),
     ] {
         for n in binds.len()..count {
             let port = if n == 0 && !known { first.port() } else { 0 };
             binds.push(SocketAddr::new(first.ip(), port).to_string());
         }
         for (n, bind) in (0..count).zip(binds) {
-            // With one port asked for, each datanode takes the next one. A datanode that is new gets any.
+            // If the flag names a port, the datanodes use consecutive ports from there. Otherwise an added datanode
+            // uses any free port.
             let asked = match asked {
                 Some(port) if port > 0 => Some(u16::try_from(usize::from(port) + n).map_err(|_| {
-                    Error::Settings(format!("{flag} {port}: ports of {count} datanodes would go beyond 65535"))
+                    Error::Settings(format!("{flag} {port}: the ports of {count} datanodes would exceed 65535"))
                 })?),
                 other => other,
             };
@@ -194,7 +201,7 @@ fn reserve_ports<'a>(settings: &'a mut Settings, spec: &Spec, known: bool, env: 
     Ok(held)
 }
 
-/// Tells every role the addresses that [`reserve_ports`] chose for the others.
+/// Copies the addresses that [`reserve_ports`] chose into the settings of the roles that connect to them.
 fn share_addresses(settings: &mut Settings) {
     settings.datanode.data_bind = settings.dev.datanode_data_binds[0].clone();
     settings.datanode.http_bind = settings.dev.datanode_http_binds[0].clone();
@@ -219,11 +226,14 @@ fn share_addresses(settings: &mut Settings) {
 fn resolve(bind: &str) -> Result<SocketAddr, Error> {
     let mut addresses = bind
         .to_socket_addrs()
-        .map_err(|error| Error::Settings(format!("listen address `{bind}` (host:port is needed): {error}")))?;
-    addresses.next().ok_or_else(|| Error::Settings(format!("listen address `{bind}` names no address")))
+        .map_err(|error| Error::Settings(format!("invalid listen address `{bind}` (expected host:port): {error}")))?;
+    addresses
+        .next()
+        .ok_or_else(|| Error::Settings(format!("listen address `{bind}` does not resolve to an IP address")))
 }
 
-/// The cluster's secret; made where there is no data yet that could belong to another one.
+/// Loads the cluster's secret. Creates a new secret only if no role has data yet, because existing data belongs to the
+/// cluster of the missing secret.
 fn secret(home: &Home, env: &Env) -> Result<ClusterSecret, Error> {
     let path = home.secret();
     if env.disk.exists(&path) {
@@ -232,7 +242,7 @@ fn secret(home: &Home, env: &Env) -> Result<ClusterSecret, Error> {
     let first = Counts { oms: 1, scms: 1, datanodes: 1 };
     if let Some(role) = Role::all(first).find(|role| env.disk.exists(&home.file(&role.to_string()))) {
         return Err(Error::Settings(format!(
-            "the secret file `{}` is gone, and the data of {role} belongs to the cluster it names: put it back",
+            "the secret file `{}` is missing, but the existing data of {role} requires it; restore the file",
             path.display()
         )));
     }
@@ -241,8 +251,8 @@ fn secret(home: &Home, env: &Env) -> Result<ClusterSecret, Error> {
     Ok(secret)
 }
 
-/// Makes the cluster's own certificate where that is the one to show and is not there yet. It vouches for itself, so clients have to be told to
-/// trust it.
+/// Generates the self-signed certificate if the settings use it and it does not exist yet. Clients must be configured
+/// to trust it.
 fn make_certificate(home: &Home, settings: &Settings) -> Result<(), Error> {
     let [certificate, key] = home.certificate();
     if settings.s3.tls_certificate.as_ref() != Some(&certificate) || home.disk().exists(&certificate) {
@@ -252,15 +262,16 @@ fn make_certificate(home: &Home, settings: &Settings) -> Result<(), Error> {
     let names = ["localhost", "*.localhost", "127.0.0.1", "::1"].map(str::to_owned);
     let names: Vec<_> = names.into_iter().filter(|name| *name != host).chain([host.clone()]).collect();
     let made = rcgen::generate_simple_self_signed(names)
-        .map_err(|error| Error::Settings(format!("no certificate can be made: {error}")))?;
-    // ORDER: the certificate comes last, since where it is there its key must be.
+        .map_err(|error| Error::Settings(format!("failed to generate a TLS certificate: {error}")))?;
+    // ORDER: write the certificate last, so that its key exists whenever the certificate exists.
     for (path, text) in [(&key, made.signing_key.serialize_pem()), (&certificate, made.cert.pem())] {
         replace(path, text.as_bytes()).map_err(Error::io("write", path))?;
     }
     Ok(())
 }
 
-/// Writes the settings where they differ from what the file says, so that a person's comments stay as long as they can.
+/// Writes the settings only if they differ from the file, so that comments added by the user survive as long as
+/// possible.
 fn save_settings(home: &Home, settings: &Settings) -> Result<(), Error> {
     let path = home.settings();
     if home.disk().exists(&path) {
@@ -269,8 +280,8 @@ fn save_settings(home: &Home, settings: &Settings) -> Result<(), Error> {
             return Ok(());
         }
     }
-    let text =
-        toml::to_string(settings).map_err(|error| Error::Settings(format!("settings have no text form: {error}")))?;
+    let text = toml::to_string(settings)
+        .map_err(|error| Error::Settings(format!("failed to serialize the settings: {error}")))?;
     let text = format!("{SETTINGS_HEAD}{text}");
     home.disk().write_atomic(&path, text.as_bytes()).map_err(Error::io("write", &path))
 }
@@ -288,7 +299,7 @@ mod tests {
     }
 
     fn refused(spec: &Spec) -> String {
-        let message = prepare(spec, &Env::system()).err().expect("it is refused").to_string();
+        let message = prepare(spec, &Env::system()).err().expect("prepare must fail").to_string();
         assert!(!message.contains('\n'), "{message}");
         message
     }
@@ -306,7 +317,7 @@ mod tests {
         assert_eq!(first.settings.dev.datanode_data_binds.len(), 2);
         assert!(first.settings.om.admins.contains(&invoking_user()));
         let (chosen, cluster) = (first.settings.clone(), first.secret.cluster);
-        assert!(refused(&spec(data.clone())).contains("runs already"));
+        assert!(refused(&spec(data.clone())).contains("is already running"));
         drop(first);
 
         let again = || prepare(&Spec { data: data.clone(), ..Spec::default() }, &env);
@@ -314,10 +325,11 @@ mod tests {
         let second = again().unwrap();
         assert_eq!((&second.settings, second.secret.cluster), (&chosen, cluster));
         assert_eq!(second.settings.scm.stale_after.as_millis(), 7000);
-        assert_eq!(std::fs::read_to_string(data.join("ozone.toml")).unwrap(), text, "not written anew");
+        assert_eq!(std::fs::read_to_string(data.join("ozone.toml")).unwrap(), text, "the file must not be rewritten");
         drop(second);
 
-        // More datanodes keep the ports of those that were there; fewer would lose their data.
+        // Adding datanodes keeps the ports of the existing ones. Removing datanodes is rejected, because it would lose
+        // data.
         let third = prepare(&Spec { data: data.clone(), datanodes: Some(3), ..Spec::default() }, &env).unwrap();
         assert_eq!(third.settings.dev.datanode_data_binds[..2], chosen.dev.datanode_data_binds[..]);
         assert_eq!(third.settings.dev.datanode_data_binds.len(), 3);
@@ -327,7 +339,7 @@ mod tests {
             assert!(refused(&fewer).contains("has 3 datanodes"));
         }
 
-        // Another process took a port in between.
+        // Another process takes a saved port between two starts.
         let squatter = TcpListener::bind(chosen.om.rpc_bind.as_str()).unwrap();
         let message = refused(&Spec { data: data.clone(), ..Spec::default() });
         assert!(message.contains("(the OM) is in use") && message.contains("--om-port"), "{message}");
@@ -335,7 +347,7 @@ mod tests {
         again().unwrap();
 
         env.disk.rename(&data.join("cluster.secret"), &data.join("elsewhere")).unwrap();
-        assert!(refused(&Spec { data: data.clone(), ..Spec::default() }).contains("is gone"));
+        assert!(refused(&Spec { data: data.clone(), ..Spec::default() }).contains("is missing"));
     }
 
     #[tokio::test]
@@ -352,7 +364,7 @@ mod tests {
         let read = || ["tls.pem", "tls.key"].map(|name| std::fs::read_to_string(data.join(name)).unwrap());
         let pair = read();
         assert!(pair[0].contains("BEGIN CERTIFICATE") && pair[1].contains("PRIVATE KEY"));
-        assert_eq!(start(false).settings.s3.tls_certificate, Some(data.join("tls.pem")), "as at the last start");
+        assert_eq!(start(false).settings.s3.tls_certificate, Some(data.join("tls.pem")), "TLS must stay enabled");
         assert_eq!(read(), pair);
     }
 
@@ -366,14 +378,14 @@ mod tests {
         let set = |name: &str, value: &str| Spec { set: vec![(name.into(), value.into())], ..spec(data.clone()) };
         for (spec, message) in [
             (Spec { ports, ..spec(data.clone()) }, format!("port {port} (the S3 gateway) is in use")),
-            (Spec { datanodes: Some(65), ..spec(data.clone()) }, "dev.datanodes: 1 to 64".into()),
+            (Spec { datanodes: Some(65), ..spec(data.clone()) }, "dev.datanodes must be between 1 and 64".into()),
             (
                 Spec { ports: Ports { datanode: Some(65534), ..Ports::ANY }, ..spec(data.clone()) },
-                "beyond 65535".into(),
+                "exceed 65535".into(),
             ),
             (set("om.grant_tt", "1s"), "did you mean `grant_ttl`?".into()),
             (set("scm.stale_after", "1s"), "stale_after must be".into()),
-            (set("s3.bind", "nonsense"), "host:port is needed".into()),
+            (set("s3.bind", "nonsense"), "expected host:port".into()),
         ] {
             let told = refused(&spec);
             assert!(told.contains(&message), "{told}");

@@ -1,4 +1,4 @@
-//! Processes by number and start time, so that a number which the system gave away again is never taken for ours.
+//! Identifies processes by PID and start time, so that a reused PID is never mistaken for a process of the cluster.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,47 +6,47 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::Instant;
 
-/// How often an ending process is looked at.
+/// Interval between checks of whether a process has exited.
 const POLL: Duration = Duration::from_millis(10);
 
-/// A process.
+/// A process, identified by its PID and start time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Process {
-    /// Its number.
+    /// The process ID.
     pub pid: u32,
-    /// When it started, clock ticks since boot.
+    /// The start time, in clock ticks since boot.
     pub started: u64,
 }
 
 impl Process {
-    /// The process of this number, where one lives.
+    /// Returns the running process with this PID, if there is one.
     pub fn of(pid: u32) -> Option<Self> {
         Some(Self { pid, started: start_time(pid)? })
     }
 
-    /// This process.
+    /// Returns the current process.
     pub(crate) fn own() -> Self {
         let pid = std::process::id();
         Self { pid, started: start_time(pid).unwrap_or(0) }
     }
 
-    /// Whether it still lives. One that has ended and was not yet waited for does not.
+    /// Returns whether the process is still running. A zombie counts as exited.
     pub fn is_alive(self) -> bool {
         start_time(self.pid) == Some(self.started)
     }
 
-    /// Sends a signal, unless it has ended.
+    /// Sends a signal to the process, unless it has exited.
     pub(crate) fn signal(self, signal: Signal) {
         if self.is_alive()
             && let Some(pid) = i32::try_from(self.pid).ok().and_then(Pid::from_raw)
             && let Err(error) = kill_process(pid, signal)
         {
-            // It ended in between, or is somebody else's; `is_alive` tells which to whoever waits.
-            tracing::debug!(pid = self.pid, %error, "signal not delivered");
+            // The process has just exited or belongs to another user. A caller that waits finds out through `is_alive`.
+            tracing::debug!(pid = self.pid, %error, "failed to send a signal");
         }
     }
 
-    /// Waits until it has ended; whether it did before the deadline.
+    /// Waits for the process to exit. Returns false if it is still running at `deadline`.
     pub(crate) async fn ended(self, deadline: Instant) -> bool {
         while self.is_alive() {
             if Instant::now() >= deadline {
@@ -58,10 +58,10 @@ impl Process {
     }
 }
 
-/// Field 22 of `/proc/PID/stat`; `None` for what does not live.
+/// Returns the start time of a process, which is field 22 of `/proc/PID/stat`, or `None` if the process has exited.
 fn start_time(pid: u32) -> Option<u64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The second field is the program's name in parentheses, which may hold anything.
+    // The second field is the program's name in parentheses, which may itself contain spaces and parentheses.
     let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
     let state = fields.next()?;
     if matches!(state, "Z" | "X") {
@@ -70,7 +70,7 @@ fn start_time(pid: u32) -> Option<u64> {
     fields.nth(18)?.parse().ok()
 }
 
-/// Processes by role.
+/// The process of each role. The name `all` stands for a single process that runs all roles.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Pids(pub Vec<(String, Process)>);
 
@@ -91,19 +91,19 @@ impl Pids {
         self.0.iter().map(|(role, process)| format!("{role} {} {}\n", process.pid, process.started)).collect()
     }
 
-    /// The process of a role.
+    /// Returns the process that runs `role`.
     pub fn of(&self, role: &str) -> Option<Process> {
         self.0.iter().find(|(name, _)| name == role || name == "all").map(|(_, process)| *process)
     }
 
-    /// Those that live.
+    /// Returns the entries whose process is still running.
     pub fn alive(&self) -> impl Iterator<Item = &(String, Process)> {
         self.0.iter().filter(|(_, process)| process.is_alive())
     }
 }
 
 impl fmt::Display for Pids {
-    /// `om=12 scm=13 dn1=14`.
+    /// Formats the list as `om=12 scm=13 dn1=14`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (n, (role, process)) in self.0.iter().enumerate() {
             write!(f, "{}{role}={}", if n == 0 { "" } else { " " }, process.pid)?;
@@ -136,12 +136,12 @@ mod tests {
     async fn a_process_lives_until_it_has_ended() {
         let own = Process::own();
         assert!(own.is_alive() && Process::of(own.pid) == Some(own));
-        assert!(!Process { started: own.started + 1, ..own }.is_alive(), "the same number, another process");
+        assert!(!Process { started: own.started + 1, ..own }.is_alive(), "a reused PID must not match");
         let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
         let process = Process::of(child.id()).unwrap();
         assert!(!process.ended(Instant::now()).await);
         process.signal(Signal::TERM);
-        // Not waited for yet: it is a zombie, which counts as ended.
+        // The child has not been reaped yet, so it is a zombie, which counts as exited.
         assert!(process.ended(Instant::now() + Duration::from_secs(10)).await);
         child.wait().unwrap();
         process.signal(Signal::TERM);

@@ -1,55 +1,56 @@
-//! What a start is asked for.
+//! The options for starting a development cluster.
 
 use std::path::PathBuf;
 
-/// A cluster to start.
+/// Describes the cluster to start.
 #[derive(Clone, Debug, Default)]
 pub struct Spec {
-    /// Its folder.
+    /// The cluster's directory.
     pub data: PathBuf,
-    /// How many members the key-space manager has; `None` = as at the last start, or 1.
+    /// Number of OMs. `None` keeps the number of the previous start, or uses 1.
     pub oms: Option<u32>,
-    /// The same for the container manager.
+    /// Number of SCMs. `None` keeps the number of the previous start, or uses 1.
     pub scms: Option<u32>,
-    /// How many datanodes; `None` = as at the last start, or 3.
+    /// Number of datanodes. `None` keeps the number of the previous start, or uses 3.
     pub datanodes: Option<u32>,
-    /// Whether S3 is served over TLS too, by a certificate of the cluster's own where the settings name none.
+    /// Whether to also serve S3 over TLS. A self-signed certificate is used unless the settings name a certificate.
     pub tls: bool,
-    /// Ports.
+    /// The ports to listen on.
     pub ports: Ports,
-    /// `section.key` and value of further settings.
+    /// Settings to override, as pairs of `section.key` and value.
     pub set: Vec<(String, String)>,
 }
 
-/// Ports by flag: 0 = any free one; `None` = as at the last start, or the well-known one.
+/// The requested ports. `Some(0)` selects any free port. `None` selects the port of the previous start, or the default
+/// port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ports {
-    /// The S3 gateway's.
+    /// The port for S3 over HTTP.
     pub s3: Option<u16>,
-    /// The same over TLS.
+    /// The port for S3 over HTTPS.
     pub s3_tls: Option<u16>,
-    /// Its status.
+    /// The port of the S3 gateway's status server.
     pub s3_http: Option<u16>,
-    /// `hdfs://`'s.
+    /// The port for `hdfs://` clients.
     pub hdfs: Option<u16>,
-    /// WebHDFS's.
+    /// The port for WebHDFS clients.
     pub webhdfs: Option<u16>,
-    /// The key-space manager's; further members take any free ones, here and below.
+    /// The RPC port of the first OM. Additional OMs use free ports.
     pub om: Option<u16>,
-    /// Its status.
+    /// The port of the first OM's status server.
     pub om_http: Option<u16>,
-    /// The container manager's.
+    /// The RPC port of the first SCM. Additional SCMs use free ports.
     pub scm: Option<u16>,
-    /// Its status.
+    /// The port of the first SCM's status server.
     pub scm_http: Option<u16>,
-    /// The first datanode's; the others take the ports after it.
+    /// The data port of the first datanode. The other datanodes use the ports that follow it.
     pub datanode: Option<u16>,
-    /// Their status, likewise.
+    /// The port of the first datanode's status server. The other datanodes use the ports that follow it.
     pub datanode_http: Option<u16>,
 }
 
 impl Ports {
-    /// Any free ones.
+    /// Selects a free port for every listener.
     pub const ANY: Self = Self {
         s3: Some(0),
         s3_tls: Some(0),

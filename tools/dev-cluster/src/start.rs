@@ -1,4 +1,4 @@
-//! A cluster that runs.
+//! Starts a development cluster and runs it until shutdown.
 
 use std::path::Path;
 
@@ -14,7 +14,8 @@ use crate::prepare::{Prepared, prepare};
 use crate::processes::{Pids, Process};
 use crate::{Error, Spec, access};
 
-/// Which roles end together: the doors first, then those that it needs, so that what was begun can end.
+/// The stages of a shutdown. Each predicate selects the roles that stop together. The gateways stop first and the roles
+/// that they depend on later, so that requests in flight can finish.
 pub(crate) const STOP_ORDER: [fn(Role) -> bool; 4] = [
     |role| matches!(role, Role::S3g | Role::Httpfs),
     |role| matches!(role, Role::Om(_)),
@@ -36,11 +37,12 @@ enum Roles {
 }
 
 impl Cluster {
-    /// Starts all roles in this process, on this runtime. `begin` is called once the folder is ours, with its settings, before
-    /// the roles start: logging can begin there.
+    /// Starts all roles in this process, on the current runtime. `before_start` is called after the directory is
+    /// prepared and before the roles start, so that the caller can set up logging there.
     ///
     /// # Errors
-    /// One line. Nothing runs then, and a folder that was not ours is as it was. `stop` makes a start fail that is under way.
+    /// Fails if the cluster does not become ready, or if `stop` is canceled during the start. No role is left running,
+    /// and a directory that contains something other than a cluster is not changed.
     pub async fn start_here(
         spec: &Spec,
         env: &Env,
@@ -61,17 +63,17 @@ impl Cluster {
             Ok(access) => Ok(Self { home, settings, access, roles: Roles::Here { roles, _lock: lock } }),
             Err(error) => {
                 if let Err(error) = roles.stop().await {
-                    tracing::warn!(%error, "stopping after a start that failed");
+                    tracing::warn!(%error, "failed to stop the roles after a failed start");
                 }
                 Err(error)
             }
         }
     }
 
-    /// Starts each role as a process of `program`.
+    /// Starts each role as a child process that runs `program`.
     ///
     /// # Errors
-    /// As [`Cluster::start_here`].
+    /// Fails in the same cases as [`Cluster::start_in_process`].
     pub async fn start_apart(spec: &Spec, env: &Env, stop: &CancellationToken, program: &Path) -> Result<Self, Error> {
         // The roles read the secret themselves.
         let Prepared { home, settings, secret: _, lock, held } = prepare(spec, env)?;
@@ -83,38 +85,40 @@ impl Cluster {
             access::grant(&home, &settings, env, pids.to_string()).await
         };
         match opened.await {
-            // From here on the folder is held by whichever roles live.
+            // From here on, the roles' processes hold the directory's lock.
             Ok(access) => Ok(Self { home, settings, access, roles: Roles::Apart(children) }),
             Err(error) => {
                 drop(held);
                 if let Err(error) = children.stop().await {
-                    tracing::warn!(%error, "stopping after a start that failed");
+                    tracing::warn!(%error, "failed to stop the roles after a failed start");
                 }
                 Err(error)
             }
         }
     }
 
-    /// How to reach it.
+    /// Returns the cluster's endpoints and credentials.
     pub const fn access(&self) -> &Access {
         &self.access
     }
 
-    /// Its settings.
+    /// Returns the cluster's settings.
     pub const fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// Its folder.
+    /// Returns the cluster's directory.
     pub const fn home(&self) -> &Home {
         &self.home
     }
 
-    /// Serves until `shutdown`, then stops in order. In one process the first role that ends by itself stops all; processes of
-    /// their own go on without it, and `lost` is told.
+    /// Runs the cluster until `shutdown` is canceled, then stops the roles in order.
+    ///
+    /// In a single process, the first role that fails stops the whole cluster. With one process per role, `on_failure`
+    /// is called and the other roles keep running.
     ///
     /// # Errors
-    /// A role that ended by itself, or did not end in order.
+    /// Fails if a role in this process stopped unexpectedly, or if a role did not stop cleanly.
     pub async fn run(self, shutdown: CancellationToken, lost: impl FnMut(String)) -> Result<(), Error> {
         match self.roles {
             Roles::Here { roles, _lock } => {
@@ -135,7 +139,7 @@ impl Cluster {
     }
 }
 
-/// Fails where the start is to be given up.
+/// Returns [`Error::Interrupted`] if `stop` is canceled.
 fn asked(stop: &CancellationToken) -> Result<(), Error> {
     if stop.is_cancelled() { Err(Error::Interrupted) } else { Ok(()) }
 }

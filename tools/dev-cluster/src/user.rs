@@ -1,6 +1,6 @@
-//! Who runs this program.
+//! Determines the name of the user who runs this program.
 
-/// Name of the user of this process: as the system's list has it, else `$USER`, else made of the number.
+/// Returns the name of this process's effective user from `/etc/passwd`. Falls back to `$USER`, and then to `uid-N`.
 pub fn invoking_user() -> String {
     let uid = rustix::process::geteuid().as_raw();
     let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
