@@ -46,7 +46,7 @@ pub fn production_sources(directory: &str) -> Vec<String> {
     files(directory, ".rs").iter().filter(|path| !is_test(path)).map(read).map(without_tests).collect()
 }
 
-/// Returns `NAME TYPE LABEL...` for each `ozone_*` metric that production code passes to a macro of the `metrics` crate.
+/// Returns `NAME TYPE LABEL...` for each `ozone_*` metric that production code passes to a `metrics` macro.
 pub fn metrics() -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for source in production_sources("") {
