@@ -1,4 +1,4 @@
-//! Compiles the .proto files with `protox`, so that no `protoc` need be installed.
+//! Compiles the `.proto` files with `protox`, so that building does not require `protoc`.
 
 const FILES: &[&str] = &[
     "common/v1/common.proto",
@@ -18,7 +18,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for file in FILES {
         println!("cargo::rerun-if-changed={file}");
     }
-    // Cargo runs it in the package's folder, which need not be the one that it was compiled in.
+    // Use relative paths: Cargo runs this script in the package's directory, which may have moved since the script was
+    // compiled.
     let descriptors = protox::compile(FILES, ["."])?;
     tonic_prost_build::configure().bytes(".").compile_fds(descriptors)?;
     Ok(())

@@ -1,4 +1,4 @@
-//! Wire forms to domain types and back: checked once, where they arrive.
+//! Converts between wire types and domain types, validating values on arrival.
 
 use ozone_common::id::{BlockId, ClusterId, ContainerId, DatanodeId};
 use ozone_common::media::Media;
@@ -51,28 +51,29 @@ impl From<v1::Media> for Option<Media> {
     }
 }
 
-/// A container id from the wire.
+/// Validates a container ID from the wire.
 pub fn container_id(id: u64) -> Result<ContainerId, Error> {
-    ContainerId::new(id).ok_or_else(|| Error::invalid(format!("container id {id} is not one of 39 bits, from 1")))
+    ContainerId::new(id)
+        .ok_or_else(|| Error::invalid(format!("invalid container ID {id}: must be nonzero and fit in 39 bits")))
 }
 
-/// A block id from the wire.
+/// Validates a block ID from the wire.
 pub fn block_id(id: u64) -> Result<BlockId, Error> {
-    BlockId::new(id).ok_or_else(|| Error::invalid(format!("block id {id:#x} names no valid container")))
+    BlockId::new(id).ok_or_else(|| Error::invalid(format!("invalid block ID {id:#x}: container ID out of range")))
 }
 
-/// A datanode id from the wire.
+/// Validates a datanode ID from the wire.
 pub fn datanode_id(bytes: &[u8]) -> Result<DatanodeId, Error> {
     DatanodeId::from_slice(bytes)
 }
 
-/// A cluster id from the wire; `None` where the peer does not know its cluster.
+/// Validates a cluster ID from the wire. Returns `None` if it is empty because the peer does not know its cluster.
 pub fn cluster_id(bytes: &[u8]) -> Result<Option<ClusterId>, Error> {
     if bytes.is_empty() { Ok(None) } else { ClusterId::from_slice(bytes).map(Some) }
 }
 
 impl v1::Token {
-    /// Puts signed claims into their wire form.
+    /// Creates the wire form of signed claims.
     pub fn from_claims(claims: &Claims, mac: &[u8; 16]) -> Self {
         Self {
             operation: claims.operations.0,
@@ -86,7 +87,7 @@ impl v1::Token {
         }
     }
 
-    /// The claims; their authenticator is checked with `TokenKey::check`.
+    /// Returns the token's claims without verifying them. Use `TokenKey::check` to verify the MAC.
     pub fn claims(&self) -> Result<Claims, Error> {
         Ok(Claims {
             operations: Operations(self.operation),
@@ -100,7 +101,7 @@ impl v1::Token {
     }
 }
 
-/// A field that a message must have.
+/// Unwraps a required field, or returns an `InvalidArgument` error that names it.
 pub fn required<T>(field: Option<T>, name: &str) -> Result<T, Error> {
     field.ok_or_else(|| Error::invalid(format!("field `{name}` is missing")))
 }

@@ -1,42 +1,42 @@
-//! Wire messages of every role, generated from the `.proto` files beside this folder.
+//! The wire messages of all roles, generated from this crate's `.proto` files.
 //!
-//! Wire types stay at the edge: [`convert`] turns them into domain types (`ozone_common`) once, where they arrive,
-//! so that nothing behind the edge meets an id of the wrong length or an unknown enum.
+//! Wire types stay at the service boundary. [`convert`] validates them and converts them to domain types
+//! (`ozone_common`) on arrival, so that other code never sees an ID of the wrong length or an unknown enum value.
 
 #![allow(missing_docs, reason = "generated code; the .proto files carry the documentation")]
 
 pub mod convert;
 mod lifecycle;
 
-/// Types that more than one role speaks of.
+/// Types that several roles share.
 pub mod common {
     pub mod v1 {
         tonic::include_proto!("ozone.common.v1");
     }
 }
 
-/// Sessions: numbered calls on one gRPC stream.
+/// RPC sessions: numbered calls on one gRPC stream.
 pub mod rpc {
     pub mod v1 {
         tonic::include_proto!("ozone.rpc.v1");
     }
 }
 
-/// Members of a replicated group among themselves.
+/// The protocol between the members of a Raft group.
 pub mod consensus {
     pub mod v1 {
         tonic::include_proto!("ozone.consensus.v1");
     }
 }
 
-/// The key-space manager's operations.
+/// The OM's operations.
 pub mod om {
     pub mod v1 {
         tonic::include_proto!("ozone.om.v1");
     }
 }
 
-/// The container manager's operations and the datanodes' heartbeat.
+/// The SCM's operations and the datanode heartbeat protocol.
 pub mod scm {
     pub mod v1 {
         tonic::include_proto!("ozone.scm.v1");

@@ -1,17 +1,18 @@
-//! What the rules of a bucket's life cycle say about an object (S3 User Guide, "Managing the lifecycle of objects"): the same for the gateway, which
-//! tells it, and for the OM, which does it.
+//! Evaluates a bucket's lifecycle rules for an object (S3 User Guide, "Managing the lifecycle of objects").
+//!
+//! The gateway reports expiry dates and the OM enforces them. Both use this code, so that they agree.
 
 use crate::om::v1::lifecycle::Rule;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// So many days after a moment, counted to the next midnight UTC.
+/// Returns the time `days` days after `start_ms`, rounded up to the next midnight UTC.
 fn days_after(moment_ms: u64, days: u32) -> u64 {
     moment_ms.saturating_add(u64::from(days) * DAY_MS).div_ceil(DAY_MS).saturating_mul(DAY_MS)
 }
 
 impl Rule {
-    /// Whether it is about an object. `tag` answers the value of a tag that the object has.
+    /// Returns whether the rule applies to an object. `tag` returns the value of the object's tag with a given name.
     pub fn covers<'t>(&self, key: &[u8], length: u64, tag: impl Fn(&str) -> Option<&'t str>) -> bool {
         !self.disabled
             && key.starts_with(self.prefix.as_bytes())
@@ -20,24 +21,28 @@ impl Rule {
             && self.tags.iter().all(|wanted| tag(&wanted.name) == Some(&wanted.value))
     }
 
-    /// When a key that it covers expires; `None` = never.
+    /// Returns when a key that the rule covers expires, or `None` if it never does.
     pub fn expiry_ms(&self, modified_ms: u64) -> Option<u64> {
         let by_days = (self.expire_days != 0).then(|| days_after(modified_ms, self.expire_days));
         self.expire_ms.or(by_days)
     }
 
-    /// When a delete marker goes that is all that is left of its key. Whoever lets keys expire after days means markers, too.
+    /// Returns when a delete marker expires that is the only remaining version of its key.
+    ///
+    /// A rule that expires keys after a number of days also expires such markers.
     pub fn marker_expiry_ms(&self, modified_ms: u64) -> Option<u64> {
         if self.expire_marker { Some(0) } else { self.expiry_ms(modified_ms) }
     }
 
-    /// When an earlier version expires that has had a successor since `noncurrent_ms`, and `newer` earlier versions are newer.
+    /// Returns when a version expires that became noncurrent at `noncurrent_ms` and has `newer` newer noncurrent
+    /// versions.
     pub fn noncurrent_expiry_ms(&self, noncurrent_ms: u64, newer: u32) -> Option<u64> {
         let counts = self.noncurrent_days != 0 && newer >= self.noncurrent_keep;
         counts.then(|| days_after(noncurrent_ms, self.noncurrent_days))
     }
 
-    /// When an upload is given up that nobody completed. Nothing is known of its object but the key.
+    /// Returns when an incomplete multipart upload is aborted. Only the key is matched, because the object's size and
+    /// tags are not known yet.
     pub fn abort_ms(&self, key: &[u8], initiated_ms: u64) -> Option<u64> {
         let is_meant = !self.disabled && self.abort_days != 0 && key.starts_with(self.prefix.as_bytes());
         is_meant.then(|| days_after(initiated_ms, self.abort_days))
@@ -51,12 +56,13 @@ mod tests {
 
     #[test]
     fn days_end_at_midnight() {
-        // S3's own example: made on 15 January 2014 at 10:30, three days, gone on the 19th at 0:00.
+        // The example from the S3 User Guide: an object created on January 15, 2014 at 10:30, with a period of three
+        // days, expires on January 19 at 00:00.
         let made = 1_389_781_800_000;
         assert_eq!(days_after(made, 3), 1_390_089_600_000);
         assert_eq!(days_after(DAY_MS, 1), 2 * DAY_MS);
         assert_eq!(days_after(DAY_MS + 1, 1), 3 * DAY_MS);
-        assert_eq!(days_after(u64::MAX - 5, u32::MAX) / DAY_MS, u64::MAX / DAY_MS, "far away");
+        assert_eq!(days_after(u64::MAX - 5, u32::MAX) / DAY_MS, u64::MAX / DAY_MS, "the result should saturate");
     }
 
     #[test]
